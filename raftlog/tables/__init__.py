@@ -37,6 +37,8 @@ conditions.py      predicate pushdown: the offsets and times that a condition ca
 confinement.py     a sandbox that keeps a query away from files and the network
 query_thread.py    waits for DuckDB, and interrupts it
 duckdb_types.py    the types that DuckDB changes when it exports to Arrow
+duckdb_times.py    finds times that DuckDB can't compute with
+query_uses.py      finds the columns that a query uses as numbers
 
 Writing:
 writing.py         turns rows into records

@@ -29,7 +29,7 @@ from .columns import KEY, OF_RECORD
 from .formats.places import Places, covers, parts_of, simple_types, type_at, with_type_at
 from .formats.types import DECIMAL_DIGITS_MAX, JSON, NO_FIELDS, UNKNOWN, VALUE, Type, fields_of
 from .origin import shape_of
-from .sql.uses import TableUses, name_in_query
+from .query_uses import TableUses, name_in_query
 
 if TYPE_CHECKING:
     from raftlog.records.schemas.registry import SchemaRegistry

@@ -21,6 +21,7 @@ from raftlog.records.formats.values import parsed
 from raftlog.records.schemas.codec import SchemaId, Unconvertible
 
 from .cursor import Cursor, as_text
+from .duckdb_times import YEARS_MAX, has_times, rows_beyond_sql
 from .formats.json_values import FastObjects, json_shape
 from .formats.misfits import explained
 from .formats.places import Places, simple_types, with_simple_types
@@ -38,7 +39,6 @@ from .formats.types import MIXED, NO_FIELDS, VALUE, Type, stored, struct_of
 from .origin import DECLARED, Origin, last_headers
 from .origin import kind_of as kind_of
 from .origin import shape_of as shape_of
-from .sql.times import YEARS_MAX, has_times, rows_beyond_sql
 from .typed_records import TYPES_HEADER, types_in, with_bytes
 
 SCHEMAS_KEPT_MAX: Final = 100

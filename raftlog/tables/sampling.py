@@ -58,8 +58,8 @@ from .origin import (
     last_headers,
     shape_of,
 )
+from .query_uses import name_in_query
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
-from .sql.uses import name_in_query
 from .table import Cut, LatestOffsets, within
 from .typed_records import TYPES_HEADER, types_in
 

@@ -23,8 +23,8 @@ from .declared import arrow_type
 from .formats.misfits import declaration_of
 from .formats.places import parts_of, type_at, with_type_at
 from .formats.types import JSON, NO_FIELDS, UNKNOWN, VALUE, Type
+from .query_uses import name_in_query
 from .rows import LISTS, is_one_of
-from .sql.uses import name_in_query
 
 TYPES_HEADER: Final = "raftlog.types"
 HEADERS_KEPT_MAX: Final = 100

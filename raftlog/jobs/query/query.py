@@ -27,6 +27,7 @@ from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP,
 from raftlog.tables.declared import Wanted, wanted_by_topic
 from raftlog.tables.duckdb_types import check_exportable, with_json
 from raftlog.tables.formats.places import simple_types
+from raftlog.tables.query_uses import name_in_query
 from raftlog.tables.sql import text as sql_text
 from raftlog.tables.sql.captured.queries import Captured
 from raftlog.tables.sql.csv import FileView, with_bignums_as_text
@@ -44,7 +45,6 @@ from raftlog.tables.sql.tables import (
     topics_named,
     views_of_files,
 )
-from raftlog.tables.sql.uses import name_in_query
 from raftlog.tables.usual_types import UsualType
 
 from . import syntax

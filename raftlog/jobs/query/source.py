@@ -26,8 +26,8 @@ from raftlog.tables.formats.places import Places, covers, simple_types, type_at,
 from raftlog.tables.formats.shapes import NO_SKIPS
 from raftlog.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
 from raftlog.tables.origin import Origin, binary_format
+from raftlog.tables.query_uses import name_in_query
 from raftlog.tables.scan import Topic
-from raftlog.tables.sql.uses import name_in_query
 from raftlog.tables.table import TopicTable
 
 from .options import Options

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from raftlog.client.errors import InvalidArgument
+from raftlog.tables.query_uses import Node, select_lists
 from raftlog.tables.sql.tree import expressions_in
-from raftlog.tables.sql.uses import Node, select_lists
 
 Nodes: TypeAlias = Sequence[Node]
 

@@ -20,8 +20,8 @@ from ..declared import Wanted
 from ..decoding import null_word_warner
 from ..formats.types import JSON
 from ..guessed import left_out
+from ..query_uses import name_in_query
 from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
-from ..sql.uses import name_in_query
 from ..table import Cut, TopicTable, within
 from ..usual_types import UsualType
 from .arrow_rows import convert_rows, table_of

@@ -4,7 +4,6 @@ engine.py       runs a query with DuckDB
 tables.py       finds the topics and files of a query
 short_names.py  lets `orders` stand for "shop.public.orders"
 text.py         splits statements, and rewrites SHOW TABLES and `_headers['name']`
-uses.py         finds the columns that a query uses as numbers
 tracing.py      follows columns with a usual type through a query
 conversions.py  converts them in the expressions that need numbers
 captured/       gives captured columns the meaning that they have in PostgreSQL
@@ -17,7 +16,6 @@ nested.py       finds and converts the fields within the columns of these
 ambiguity.py    finds their dates and numbers that have two meanings
 dates.py        reads their dates that do not begin with a full year
 doubts.py       their problems that matter only if the query uses the field
-times.py        finds times that DuckDB can't compute with
 overflow.py     finds the column that made a query overflow
 completion.py   tab completion in the SQL shell
 """

@@ -20,6 +20,17 @@ from typing import Any, Final
 
 from raftlog.records.schemas.declared_types import ITEM
 
+from ..query_uses import (
+    BY_SECOND_ARGUMENT,
+    BY_SIZE,
+    NUMBER_FUNCTION,
+    Node,
+    constant_of,
+    function_of,
+    is_cast_to_text,
+    is_word,
+    operands_of,
+)
 from ..usual_types import UsualType
 from .scopes import (
     Column,
@@ -34,17 +45,6 @@ from .scopes import (
     stop_tracing,
 )
 from .tree import Trees, expressions_in
-from .uses import (
-    BY_SECOND_ARGUMENT,
-    BY_SIZE,
-    NUMBER_FUNCTION,
-    Node,
-    constant_of,
-    function_of,
-    is_cast_to_text,
-    is_word,
-    operands_of,
-)
 
 # These return values of their first argument.
 PICKING: Final = re.compile(

@@ -31,6 +31,7 @@ from raftlog.text.tables import Table
 
 from ..columns import distinct
 from ..formats.simple_values import PLAIN_NUMBER
+from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..usual_types import UsualType
 from .ambiguity import advice_for_number, ambiguous_numbers, columns_of_type
 from .dates import dates_of
@@ -46,7 +47,6 @@ from .files import (
 )
 from .nested import with_replaced
 from .text import quoted_name, quoted_string
-from .uses import ColumnUses, TableUses, name_in_query
 
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 CSV_FUNCTIONS: Final = ("read_csv", "read_csv_auto")

@@ -14,11 +14,11 @@ from typing import Any, Final, NamedTuple
 from raftlog.records.formats.problems import quoted
 from raftlog.records.schemas.declared_types import Place, text_of_place
 
+from ..query_uses import TableUses, name_in_query
 from .doubts import Doubt
 from .files import FORMAT_OPTIONS, IS_NULL_WORD, ONLY_ISO, FileReference
 from .nested import fields_of, types_of, values_at, with_replaced
 from .text import quoted_name, quoted_string
-from .uses import TableUses, name_in_query
 
 DAY: Final = re.compile(r"^[0-9]{1,2}([-/. ])[0-9]{1,2}[-/. ]([0-9]{4}|[0-9]{2})")
 CLOCK: Final = r"(,?[ T][0-9]{1,2}:[0-9:.]+( ?[AaPp][Mm])?)?"

@@ -44,6 +44,7 @@ from ..duckdb_types import check_exportable, with_json
 from ..formats.misfits import declaration_of
 from ..late_values import LateValues, ReadAgain
 from ..query_thread import QueryThread
+from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..scan import count_of
 from ..table import Cut, Misfits, TopicTable, progress_of
 from ..usual_types import respelled
@@ -72,7 +73,6 @@ from .tables import (
     topics_named,
     views_of_files,
 )
-from .uses import ColumnUses, TableUses, name_in_query
 
 require_version("SQL", duckdb, extra="tables")
 

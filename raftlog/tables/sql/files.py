@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 from raftlog.records.formats.values import NULL_WORDS
 from raftlog.records.text.lines import JSON_NAME
 
+from ..query_uses import Node, constant_of, function_of
 from .text import Edit, quoted_string, tokens_of
-from .uses import Node, constant_of, function_of
 
 FILE_FUNCTION: Final = re.compile(r"read_\w+|\w+_scan")
 FORMAT_OPTIONS: Final = {"DATE": "dateformat", "TIMESTAMP": "timestampformat"}

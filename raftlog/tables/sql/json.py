@@ -20,6 +20,7 @@ from raftlog.text.decoding import UTF_8, NotText, encoding_of
 from raftlog.text.display import counted
 from raftlog.text.file_kinds import kind_of
 
+from ..query_uses import ColumnUses, TableUses
 from ..usual_types import UsualType
 from .csv import VOTES_MAX, FileView, TextColumn
 from .dates import DAY, Dates, dates_of
@@ -27,7 +28,6 @@ from .doubts import Doubt
 from .files import IS_NULL_WORD, FileReference, filename_option, struct_of
 from .nested import fields_of, types_of, values_at, with_replaced
 from .text import quoted_string
-from .uses import ColumnUses, TableUses
 
 JSON_FUNCTIONS: Final = ("read_json", "read_json_auto")
 MAP_OF_DATES: Final = re.compile(r"MAP\(.* (DATE|TIMESTAMP)\b")

@@ -24,7 +24,7 @@ from raftlog.records.schemas.declared_types import ITEM, Place, text_of_place
 from ..columns import KEY, OF_RECORD, OFFSET, PARTITION
 from ..formats.places import simple_types, values_at
 from ..formats.types import Type, is_number
-from .uses import ColumnUses, name_in_query
+from ..query_uses import ColumnUses, name_in_query
 
 OVERFLOW: Final = re.compile(
     r"Out of Range Error: (Overflow|Needed scale|\w+ is out of range)"

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.records.schemas.declared_types import Place
 
+from ..query_uses import Node
 from ..usual_types import UsualType
-from .uses import Node
 
 # The usual types within a value, by their places in lower case. A place has several of them if its
 # values come from several fields, as in a UNION.

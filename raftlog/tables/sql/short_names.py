@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 from raftlog.client.errors import InvalidArgument
 
+from ..query_uses import Node
 from . import text as sql_text
 from .tables import Tables
-from .uses import Node
 
 
 class ShortNames(NamedTuple):

@@ -14,6 +14,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.records.schemas.declared_types import Place
 
 from ..confinement import check_node
+from ..query_uses import ColumnUses, name_in_query
 from ..usual_types import UsualType, fall_back
 from . import text as sql_text
 from .captured.queries import Captured, with_meanings
@@ -24,7 +25,6 @@ from .json import json_views
 from .overflow import Operand
 from .scopes import Column, Untraceable, columns_of
 from .tracing import with_conversions
-from .uses import ColumnUses, name_in_query
 
 
 class Tables(NamedTuple):

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 
 import duckdb
 
+from ..query_uses import Node, constant_of, function_of, operands_of
 from .conversions import Conversions, combined, has_json, has_picking_call
 from .scopes import (
     UNKNOWN_COLUMNS,
@@ -31,7 +32,6 @@ from .scopes import (
 )
 from .text import quoted_name
 from .tree import Trees, expressions_in, overwrite
-from .uses import Node, constant_of, function_of, operands_of
 
 # Only in these joins is the key of USING that of the left table.
 LEFT_JOINS: Final = ("INNER", "LEFT", "SEMI", "ANTI")

@@ -8,7 +8,7 @@ from copy import deepcopy
 from functools import cache
 from typing import Any
 
-from .uses import Node
+from ..query_uses import Node
 
 
 class Trees:

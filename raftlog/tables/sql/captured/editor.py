@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from ...changes.meanings import Meaning
+from ...query_uses import Node
 from ..scopes import Usual, sources_of
 from ..tree import Trees
-from ..uses import Node
 
 
 class Value(NamedTuple):

@@ -11,10 +11,10 @@ from typing import Final
 from raftlog.records.schemas.declared_types import ITEM
 
 from ...changes.meanings import Meaning
+from ...query_uses import BY_SECOND_ARGUMENT, Node, constant_of, function_of, operands_of
 from ..conversions import EQUAL, OF_WHOLE_LIST, OF_WHOLE_VALUE, PICKING, UNEQUAL
 from ..scopes import Column, Scope, Usual, below, inside, stop_tracing
 from ..tree import expressions_in
-from ..uses import BY_SECOND_ARGUMENT, Node, constant_of, function_of, operands_of
 from . import numbers, texts
 from .editor import Editor, Value, derived, meaning_of, meanings_in, with_nulls
 

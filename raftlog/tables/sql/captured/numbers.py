@@ -10,7 +10,7 @@ from typing import Final
 
 from ...changes.meanings import Meaning
 from ...changes.open_decimals import OPEN_SCALE
-from ..uses import Node
+from ...query_uses import Node
 from .editor import Editor, Value
 
 EXACT: Final = ("integer", "numeric", "money")  # A result has the last type among its operands.

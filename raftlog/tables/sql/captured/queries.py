@@ -11,10 +11,10 @@ import duckdb
 from raftlog.client.errors import InvalidArgument
 
 from ...changes.meanings import Meanings
+from ...query_uses import Node, constant_of
 from ..scopes import Column, Scope, Untraceable, columns_of, has_unknown, named, stop_tracing
 from ..tracing import Tracer
 from ..tree import Trees
-from ..uses import Node, constant_of
 from . import numbers, texts
 from .editor import Editor, Value, columns_in, derived, meaning_of, meanings_in, with_nulls
 from .expressions import Expressions

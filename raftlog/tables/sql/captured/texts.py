@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from ...changes.meanings import OTHER, Meaning
+from ...query_uses import constant_of
 from ..text import quoted_string
-from ..uses import constant_of
 from .editor import Editor, Value, derived, meanings_in
 
 TIMES: Final = ("time", "timetz", "interval")

@@ -8,8 +8,8 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import types
 
-from ..formats.places import simple_types
-from ..formats.types import PER_SECOND, Type
+from .formats.places import simple_types
+from .formats.types import PER_SECOND, Type
 
 YEARS_MAX: Final = 100_000  # From 1970. DuckDB has 290,000, and must be able to subtract two times.
 DAYS_MAX: Final = 365 * YEARS_MAX

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from raftlog.records.formats.values import is_null_word
 from raftlog.records.schemas.declared_types import ITEM, Place
 
-from ..formats.simple_values import PLAIN_NUMBER
+from .formats.simple_values import PLAIN_NUMBER
 
 Node: TypeAlias = dict[str, Any]  # A part of a query that DuckDB has parsed.
 
