@@ -13,7 +13,9 @@ from raftlog.jobs.verify.view_answer import answer_to
 from .captures import Pipeline
 
 QUERY = (
-    "select who, count(*), sum(bills.total) total, avg(id) mean, max(due) due, max(id) {} 2 half "
+    "select who, count(*), sum(bills.total) total, avg(id) mean, max(due) due, max(id) {} 2 half, "
+    "date_trunc('month', max(due)::date) began, max(id) * interval '1 year 90 minutes' span, "
+    "to_json(who) quoted, max(due) < now() is_late "
     "from bills where who like '%' group by who"
 )
 

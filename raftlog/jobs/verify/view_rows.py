@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
+from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 
@@ -26,6 +28,9 @@ from .view_answer import Column
 # The last digits of a floating-point sum depend on the order of its rows.
 DOUBLE_DIGITS: Final = 12
 REAL_DIGITS: Final = 6
+INTERVAL: Final = re.compile(
+    r"P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)D)?T?(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?[\d.]+)S)?"
+)
 
 
 class ViewRows(NamedTuple):
@@ -63,11 +68,11 @@ class ViewRows(NamedTuple):
                 return [name]
         return []
 
-    def paired(self, name: str, column: Column) -> tuple[list[Any], list[Any]]:
+    def paired(self, name: str, column: Column, zone: str) -> tuple[list[Any], list[Any]]:
         """Return the values of the view and of PostgreSQL, without differences of spelling."""
         kind = column.type.kind
-        own = [_respelled(row.get(name), kind) for row in self.rows]
-        other = [_respelled(value, kind) for value in column.values]
+        own = [_respelled(row.get(name), kind, zone) for row in self.rows]
+        other = [_respelled(value, kind, zone) for value in column.values]
         if name in self.float_names or kind in ("float4", "float8"):
             with suppress(*UNREADABLE):
                 return _rounded(own, other, REAL_DIGITS if kind == "float4" else DOUBLE_DIGITS)
@@ -104,14 +109,23 @@ def _object_in(data: bytes) -> dict[str, Any]:
     return {}
 
 
-def _respelled(value: Any, kind: str) -> Any:
+def _respelled(value: Any, kind: str, zone: str) -> Any:
     with suppress(*UNREADABLE):
         if kind == "bpchar" and isinstance(value, str):
             return value.rstrip(" ")
-        if kind == "timestamptz" and (moment := datetime.fromisoformat(value)).tzinfo:
-            return moment.astimezone(UTC).isoformat()
+        if kind == "timestamptz":
+            moment = datetime.fromisoformat(value)
+            # Only PostgreSQL gives a zone to the `date_trunc` of a date.
+            zoned = moment if moment.tzinfo else moment.replace(tzinfo=ZoneInfo(zone))
+            return zoned.astimezone(UTC).isoformat()
+        if kind == "interval" and (parts := INTERVAL.fullmatch(value)):
+            years, months, days, hours, minutes, seconds = map(Decimal, parts.groups("0"))
+            seconds += ((days * 24 + hours) * 60 + minutes) * 60
+            return f"P{years * 12 + months}MT{seconds.normalize():f}S"
         if kind in ("json", "jsonb") and value is not None:
             document = json.loads(value, parse_float=Decimal) if isinstance(value, str) else value
+            if document is None or isinstance(document, str):  # A row has these without quotes.
+                return document
             return json.dumps(document, sort_keys=True, default=float)
     return value
 
