@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog import Admin, Record
 from raftlog.client.errors import ClientError
@@ -17,6 +18,8 @@ from raftlog.jobs.query.query import Query
 from raftlog.jobs.query.steps import Signals
 from raftlog.jobs.query.target import Target
 from raftlog.jobs.query.view import View
+from raftlog.records.captured.definitions import Definition
+from raftlog.tables.changes.meanings import Meanings, meanings_of
 from raftlog.tables.client import TableClient
 from raftlog.tables.sql.engine import query
 from tests.in_process import run_here
@@ -35,7 +38,8 @@ CREATE TABLE t (
     id int PRIMARY KEY, code char(6), wide char(9), note text, mail address, rank level,
     grades grade[], codes char(4)[], opens time, took interval, price numeric, amount numeric,
     net numeric(10,2), cash money, host inet,
-    title text COLLATE "en-x-icu", zoned timetz DEFAULT '10:00+02'
+    title text COLLATE "en-x-icu", zoned timetz DEFAULT '10:00+02',
+    token uuid DEFAULT 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'
 );
 INSERT INTO t VALUES
     (1, 'paid', 'paid', 'a_b', 'Bo@x', 'high', '{high,low}', '{a,b}', '09:00', '10 days',
@@ -76,6 +80,15 @@ EQUAL = (
     "took > '3 days', took < interval '3 days', timestamp '2026-01-01' + took, "
     "extract(day from coalesce(took, interval '1 day') * 2) from {t} order by took, id",
     "select sum(price * amount * (1 - price)), sum(price) * max(coalesce(amount, 0)) from {t}",
+    "select rank::text, token = 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11' from {t} order by rank",
+    "select string_agg(distinct code, ',' order by code), extract(epoch from sum(took * id)), "
+    'min(title collate "C") from {t}',
+)
+# PostgreSQL needs these casts, and DuckDB does not.
+AS_TEXT = (
+    "select coalesce(rank::text, 'all') from {t} group by rollup(rank) order by 1",
+    "select rank::text from {t} union all select 'total' order by 1",
+    "select case when id = 1 then opens::text else 'closed' end from {t} order by 1",
 )
 # The column that the warning names, and a query. The warning's spelling replaces the part in <>.
 WARNED = (
@@ -96,6 +109,15 @@ WARNED = (
     ("id", "select <round(id::double precision / 2)> from {t} order by id"),
     ("note", "select <note::varchar(2)> from {t} order by id"),
     ("id", "select b.id from {t} a left join {t} b on a.id = b.id + 1 order by 1 <desc>"),
+    ("rank", "select rank from {t} group by rollup(rank) order by rank <desc>"),
+    ("id", "select (select max(id) from {t} where id = a.id + 1) from {t} a order by 1 <desc>"),
+    ("note", "select id from {t} order by note = 'open' <desc>"),
+    ("id", "select <(current_date + id - current_date) / 2> from {t} order by id"),
+    ("id", "select round(<avg(id * id)>, 2) from {t}"),
+    ("net", "select percentile_cont(0.5) within group (order by <net>) from {t}"),
+    ("codes", "select <array_length(codes, 1)> from {t} order by id"),
+    ("note", "select note similar to 'a%' from {t}"),
+    ("title", "select min(split_part(title::text, ' ', 1)) from {t}"),
     ("title", "select min(title) from {t}"),
     ("host", "select id from {t} order by host"),
     ("grades", "select id from {t} order by grades"),
@@ -121,6 +143,7 @@ def test_a_query_is_equal_or_warned(pipeline: Pipeline) -> None:
                 return [], [str(error)]
 
         pairs = [(text, text) for text in EQUAL]
+        pairs += [(text, text.replace("::text", "")) for text in AS_TEXT]
         for column, marked in WARNED:
             text = re.sub("[<>]", "", marked)
             (warning,) = ours(text)[1]
@@ -134,6 +157,24 @@ def test_a_query_is_equal_or_warned(pipeline: Pipeline) -> None:
             if (found := ours(spelled)) != (expected, []):
                 wrong.append(f"{spelled}\n{found}\n{expected}")
         assert not wrong, "\n".join(wrong)
+
+
+def test_a_label_may_come_before_its_definition(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pipeline.database.run(SCHEMA)
+    pipeline.capture("t")
+
+    def outdated(definition: Definition, *rest: Any) -> Meanings:
+        columns = tuple(replace(each, labels=each.labels[:-1]) for each in definition.columns)
+        return meanings_of(replace(definition, columns=columns), *rest)
+
+    monkeypatch.setattr("raftlog.tables.changes.latest.meanings_of", outdated)
+    with closing(TableClient(pipeline.servers)) as client:
+        text = "select id from t where rank > 'low' order by rank"
+        rows, (warning,) = answer(client, text, latest_rows=[pipeline.topic("t")])
+    assert rows == [(3,), (1,)]
+    assert warning.startswith("rank: a new label")
 
 
 def test_a_view_follows_new_digits_and_labels(pipeline: Pipeline) -> None:

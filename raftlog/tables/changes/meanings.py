@@ -19,15 +19,16 @@ from .layout import ChangeLayout
 from .open_decimals import is_open
 
 OTHER: Final = "other"  # A type that is held as text, and whose rules DuckDB does not have.
+LIKE_TEXT: Final = ("text", "varchar", "uuid")
 NAMES: Final = {
     **dict.fromkeys(kinds.INTEGER_DIGITS, "integer"),
     **dict.fromkeys(kinds.FLOATS, "double"),
     **dict.fromkeys((kinds.TIMESTAMP, kinds.TIMESTAMPTZ), "timestamp"),
-    **dict.fromkeys(("text", "name", "uuid", "json", "xml", "bit", "bit varying"), "text"),
+    **dict.fromkeys(("text", "name", "json", "xml", "bit", "bit varying"), "text"),
     **dict.fromkeys(("character", "bpchar"), "char"),
     **{
         name: name
-        for name in ("numeric", "money", "date", "interval", "citext", "boolean", "bytea")
+        for name in ("numeric", "money", "date", "interval", "citext", "boolean", "bytea", "uuid")
     },
     "character varying": "varchar",
     kinds.TIME: "time",
@@ -45,6 +46,7 @@ class Meaning(UsualType):
     size: int = 0
     is_padded: bool = False  # True for a `numeric` whose decimal type has more digits than that.
     labels: tuple[str, ...] = ()  # An enum's values, in their order.
+    new_labels: tuple[str, ...] = ()  # Rows can have a value seconds before the definition does.
     collation: str = ""
     has_nulls: bool = False
     is_bigint: bool = False  # Unlike that of smaller integers, its sum is a `numeric`.
@@ -72,13 +74,16 @@ def meanings_of(
         meaning.has_nulls = before.has_nulls or values.null_count > 0
         meaning.collation = source.collation
         meaning.is_bigint = base == kinds.BIGINT
-        meaning.is_text = values.type == pa.string() and meaning.name not in ("text", "varchar")
+        meaning.is_text = values.type == pa.string() and meaning.name not in LIKE_TEXT
         if pa.types.is_decimal(values.type):
             meaning.is_padded = is_open(column)
             scale = values.type.scale
             meaning.size = _needed_scale(values, before.size) if meaning.is_padded else scale
         elif meaning.name == "char" and sizes:
             meaning.size = sizes[0]
+        elif meaning.labels and meaning.is_text:
+            seen = {*before.new_labels, *values.unique().drop_null().to_pylist()}
+            meaning.new_labels = tuple(sorted(seen.difference(meaning.labels)))
         found[place] = meaning
     return found
 

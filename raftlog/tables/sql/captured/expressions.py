@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
 from typing import Final
@@ -25,10 +25,24 @@ OF_PADDED: Final = re.compile(r"concat(_ws)?|format|octet_length|regexp_(matches
 # These ignore the case of a `citext` in PostgreSQL.
 SEARCHING: Final = re.compile(r"regexp_\w+|replace|strpos|split_part|translate")
 COUNTING: Final = re.compile(
-    r"count(_star)?|\w*length|row_number|(dense_)?rank|ntile|strpos|position"
+    r"count(_star)?|\w*length|row_number|(dense_)?rank|ntile|strpos|position|cardinality|ascii"
+    r"|array_position"
 )
-TO_TEXT: Final = re.compile(r"lower|upper|[lr]?trim|substr(ing)?|left|right|concat(_ws)?|\|\|")
-KEEPING_SCALE: Final = ("+", "-", "%", "//", "mod", "abs", "sum")
+TO_TEXT: Final = re.compile(
+    r"lower|upper|[lr]?trim|substr(ing)?|left|right|concat(_ws)?|\|\||(regexp_)?replace|split_part"
+    r"|[lr]pad|translate|reverse|repeat|string_agg"
+)
+KEEPING_SCALE: Final = re.compile(r"[-+%&|]|//|<<|>>|mod|abs|sum|gcd|lcm|generate_series")
+# These can give null although no argument is null.
+GIVING_NULL: Final = re.compile(r"nullif|lag|lead|nth_value|->>?|stddev(_samp)?|var(iance|_samp)")
+# The result of an operator, by the types of its operands.
+TIME_RESULTS: Final[Mapping[tuple[str, ...], str]] = {
+    ("-", "date", "date"): "integer",
+    ("+", "date", "integer"): "date",
+    ("-", "date", "integer"): "date",
+    ("-", "timestamp", "timestamp"): "interval",
+}
+MEAN: Final = "mean"  # The average of integers. It is a `numeric` in PostgreSQL, and a double here.
 ROUNDING: Final = ("round", "trunc", "floor", "ceil", "ceiling")
 INEXACT: Final = re.compile(r"pow(er)?|\^|sqrt|exp|ln|log(10)?|stddev\w*|var(iance|_pop|_samp)")
 CAST_NAMES: Final = {
@@ -58,6 +72,8 @@ class Expressions:
         """Edit an expression. Raises Untraceable."""
         kind = str(node.get("type"))
         if kind == "COLUMN_REF":
+            if node["column_names"][0].lower() == "current_date":
+                return derived(Meaning("date"))
             return scope.resolve(node["column_names"])
         if kind == "VALUE_CONSTANT":
             return _constant(node)
@@ -78,7 +94,7 @@ class Expressions:
         if kind == "ARRAY_CONSTRUCTOR":
             return below(ITEM, self._choice(values))
         if kind == "ARRAY_EXTRACT":
-            return inside(values[0].usual, ITEM)
+            return with_nulls(inside(values[0].usual, ITEM))
         if kind in ("ARRAY_SLICE", "OPERATOR_TRY"):
             return values[0].usual
         if kind == "COLLATE":
@@ -87,6 +103,9 @@ class Expressions:
             return self._cast(node, values[0])
         if kind.startswith("COMPARE_"):
             texts.compare(self._editor, values, is_ordered=kind not in EQUALITIES)
+        keeps_nulls = not kind.endswith(("_NULL", "DISTINCT_FROM"))
+        if keeps_nulls and any(each.meaning.has_nulls for each in values):
+            return derived(Meaning(""), values)
         return {}
 
     def sort_keys(self, order: Node, expression: Node, usual: Usual) -> list[Node]:
@@ -111,6 +130,8 @@ class Expressions:
             lists = [each.usual for each in typed]
             return next((one for one in lists if any(at.is_text for at in meanings_in([one]))), {})
         first = typed[0].meaning
+        if texts.has_other_text(first, values):
+            return derived(Meaning("text"), values)
         is_kept = first.is_text and first.name not in texts.TIMES
         if not is_kept and not all(each.meaning.is_text for each in typed):
             typed = [texts.as_argument(self._editor, each) for each in typed]
@@ -121,7 +142,7 @@ class Expressions:
             meaning = numbers.common_number([*meanings, *quoted])
         elif meaning.name == "char" and len(values) > 1:
             meaning = replace(meaning, size=0)
-        return derived(meaning, values)
+        return derived(texts.with_new_labels(meaning, meanings), values)
 
     def _cast(self, node: Node, value: Value) -> Usual:
         editor = self._editor
@@ -129,6 +150,8 @@ class Expressions:
         sizes = [constant_of(each, "INTEGER") for each in node["type_expr"].get("children", ())]
         own = value.meaning
         meaning = Meaning(CAST_NAMES.get(name, ""))
+        if meaning.name == "text":
+            meaning.collation = own.collation
         if name == "decimal":
             scale = int(sizes[1] or 0) if len(sizes) > 1 else 0
             meaning = Meaning("numeric", size=scale if sizes else 3)
@@ -146,7 +169,7 @@ class Expressions:
 
     def _warn_of_printing(self, value: Value) -> None:
         own = value.meaning
-        if own.is_padded or own.name in ("money", "interval"):
+        if own.is_padded or own.name in ("money", "interval", "double"):
             self._editor.warn([value], f"PostgreSQL may write this {own.name} as another text")
 
     def _subquery(self, node: Node, scope: Scope) -> Usual:
@@ -155,7 +178,8 @@ class Expressions:
         if node["subquery_type"].endswith("EXISTS") or not columns:
             return {}
         if not node.get("child"):
-            return columns[0].usual
+            is_count = function_of(columns[0].node or {}).startswith("count")
+            return with_nulls(columns[0].usual, has_nulls=not is_count)
         # This is IN, ANY or ALL.
         (outer,) = self._values([node["child"]], scope)
         selected = self._trees.query("select item from (select 1) items(item)")
@@ -186,7 +210,7 @@ class Expressions:
             usual = derived(self._computed(node, values), values)
         if function == "count":
             return with_nulls(usual, has_nulls=False)
-        may_be_null = node.get("filter") or function in ("nullif", "lag", "lead")
+        may_be_null = node.get("filter") or GIVING_NULL.fullmatch(function)
         return with_nulls(usual) if may_be_null else usual
 
     def _clauses(self, node: Node, scope: Scope) -> None:
@@ -197,8 +221,20 @@ class Expressions:
         within = (node.get("order_bys") or {}).get("orders")
         for orders in (node.get("orders"), node.get("arg_orders"), within):
             for order in orders or ():
-                usual = self.visit(order["expression"], scope)
-                order.update(self.sort_keys(order, order["expression"], usual)[0])
+                self._sort_within(node, order, scope)
+
+    def _sort_within(self, call: Node, order: Node, scope: Scope) -> None:
+        function = function_of(call)
+        (key,) = self._values([order["expression"]], scope)
+        if function == "mode" and key.meaning.name == "citext":  # Its key is also its result.
+            texts.warn_of_groups(self._editor, key)
+            return
+        if function == "quantile_cont" and key.meaning.name == "numeric":
+            spelling = f"{self._trees.text_of(key.node)}::double precision"
+            self._editor.warn([key], "a percentile is cut to the decimals of its values", spelling)
+        if function == "string_agg" and call.get("distinct"):  # Its key must equal its argument.
+            key = texts.as_argument(self._editor, key)
+        order.update(self.sort_keys(order, key.node, key.usual)[0])
 
     def _picked(self, node: Node, values: list[Value]) -> Usual | None:
         """Edit a call that passes values on. Return None for other calls."""
@@ -286,6 +322,15 @@ class Expressions:
         elif function == "round" and first.name == "double" and len(values) == 1:
             spelling = f"round_even({text_of(values[0].node)}, 0)"
             editor.warn(values, "half of a double is rounded away from zero", spelling)
+        elif function in ROUNDING and first.name == MEAN and len(values) == 2:
+            spelling = f"{text_of(operands_of(written)[0])}::numeric(38,12)"
+            editor.warn(values, "the average is a double, so its last digit may differ", spelling)
+        elif function == "array_length" and len(values) == 2:
+            spelling = f"nullif(cardinality({text_of(values[0].node)}), 0)"
+            editor.warn(values, "the length of an empty array is 0, and not null", spelling)
+        elif function == "regexp_full_match":
+            if {"%", "_"} & set(constant_of(values[-1].node, "STRING") or ""):
+                editor.warn(values, "SIMILAR TO has no wildcards; write `.*` for % and `.` for _")
         elif function == "date_part":
             part = (constant_of(values[0].node, "STRING") or "").lower().removesuffix("s")
             if unit := {"second": "0.000001", "millisecond": "0.001"}.get(part):
@@ -297,8 +342,16 @@ class Expressions:
         function = function_of(node)
         meanings = [each.meaning for each in values]
         names = [each.name for each in meanings]
-        if COUNTING.fullmatch(function) or (function == "-" and names == ["date", "date"]):
+        if COUNTING.fullmatch(function):
             return Meaning("integer")
+        if result := TIME_RESULTS.get((function, *names)):
+            if result == "date" and meanings[1].columns and values[1].node["class"] != "CAST":
+                self._editor.wrap(values[1], "_0::int")  # DuckDB adds no bigint to a date.
+            return Meaning(result)
+        if function in ("*", "/") and "interval" in names:
+            return Meaning("interval")
+        if function == "avg" and names == ["integer"]:
+            return Meaning(MEAN)
         if TO_TEXT.fullmatch(function):
             return Meaning("text", collation=max(each.collation for each in meanings))
         if function == "-" and names == ["time", "time"]:
@@ -313,7 +366,7 @@ class Expressions:
             return numbers.multiply(self._editor, node, values)
         if function == "sum" and names == ["integer"] and meanings[0].is_bigint:
             return Meaning("numeric")
-        if function in KEEPING_SCALE or (function in ("/", "avg") and "double" in names):
+        if KEEPING_SCALE.fullmatch(function) or (function in ("/", "avg") and "double" in names):
             return numbers.common_number(meanings)
         if function in ROUNDING and names[0] == "numeric":
             digits = constant_of(values[1].node, "INTEGER") if len(values) > 1 else "0"

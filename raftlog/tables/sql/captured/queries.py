@@ -10,7 +10,7 @@ import duckdb
 
 from raftlog.client.errors import InvalidArgument
 
-from ...changes.meanings import Meanings
+from ...changes.meanings import Meaning, Meanings
 from ...query_uses import Node, constant_of
 from ..scopes import Column, Scope, Untraceable, columns_of, has_unknown, named, stop_tracing
 from ..tracing import Tracer
@@ -120,6 +120,20 @@ class _Tracer(Tracer):
                 found.append(self._conversions.visit(key, scope))
         for usual in found:
             texts.warn_of_groups(self._editor, Value(node, usual))
+        if len(node["group_sets"]) > 1:  # The totals of ROLLUP and CUBE have null keys.
+            for index, column in enumerate(selected):
+                if column.node and column.node["class"] == "COLUMN_REF":
+                    selected[index] = column._replace(usual=with_nulls(column.usual))
+
+    def _keys(self, order: Node, selected: list[Column], scope: Scope) -> list[Node]:
+        key = order["expression"]
+        names = key.get("column_names", ())
+        if len(names) == 1 and not named(selected, names[0]):
+            # PostgreSQL names `state::text` after its column, so ORDER BY means the text.
+            cast = named(selected, self._trees.text_of(self._trees.expression("_0::text", key)))
+            if cast:
+                return self._conversions.sort_keys(order, key, cast.usual)
+        return super()._keys(order, selected, scope)
 
     def _unite(self, node: Node, results: list[list[Column]]) -> list[Column]:
         every = [column for result in results for column in result]
@@ -131,7 +145,7 @@ class _Tracer(Tracer):
         )
         united = []
         for same in zip(*results, strict=False):
-            values = [Value(node, each.usual) for each in same]
+            values = [Value(each.node or node, each.usual) for each in same]
             meanings = [each.meaning for each in values]
             usual = next((each.usual for each in same if columns_in([each.usual])), same[0].usual)
             own = meaning_of(usual)
@@ -142,7 +156,9 @@ class _Tracer(Tracer):
                 problem = "the parts of the query have different types; cast them to one"
                 self._editor.warn(values, problem)
             elif () in usual:
-                usual = derived(own, values)
+                usual = derived(texts.with_new_labels(own, meanings), values)
+            if texts.has_other_text(own, values):
+                usual = derived(Meaning("text"), values)
             if not keeps_all:
                 texts.warn_of_groups(self._editor, Value(node, usual))
             united.append(same[0]._replace(usual=usual))

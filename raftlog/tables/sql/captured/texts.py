@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from ...changes.meanings import OTHER, Meaning
@@ -30,7 +31,8 @@ def key_of(meaning: Meaning) -> str:
     if not meaning.is_text:
         return "_0"
     if meaning.labels:
-        return f"_0::enum({', '.join(map(quoted_string, meaning.labels))})"
+        labels = (*meaning.labels, *meaning.new_labels)
+        return f"_0::enum({', '.join(map(quoted_string, labels))})"
     return TEMPLATES.get(meaning.name, "_0")
 
 
@@ -41,14 +43,39 @@ def needs_keys(meanings: Sequence[Meaning]) -> bool:
     return bool(names & GROUP_KEYS.keys() if are_alike else names)
 
 
+def has_other_text(own: Meaning, values: Sequence[Value]) -> bool:
+    """True if an enum or a time is mixed with other text, as in `coalesce(state, 'none')`.
+
+    PostgreSQL refuses that without a cast to text, so the result is text.
+    """
+
+    def fits(value: Value) -> bool:
+        literal = constant_of(value.node, "STRING")
+        if literal is not None:
+            return literal in own.labels if own.labels else any(map(str.isdigit, literal))
+        return value.meaning.name in (own.name, "")
+
+    return own.is_text and own.name in ("enum", *TIMES) and not all(map(fits, values))
+
+
+def with_new_labels(own: Meaning, meanings: Sequence[Meaning]) -> Meaning:
+    """Return `own` with the labels that only the other columns of its enum have so far."""
+    every = {label for each in meanings for label in (*each.labels, *each.new_labels)}
+    return replace(own, new_labels=tuple(sorted(every - {*own.labels}))) if own.labels else own
+
+
 def compare(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> None:
     """Edit the operands of a comparison."""
     meanings = [each.meaning for each in values]
     warn_of_text(editor, values, is_ordered=is_ordered)
+    names = {each.name for each in meanings}
+    for value in values if "uuid" in names else ():
+        if any(map(str.isupper, constant_of(value.node, "STRING") or "")):
+            editor.replace(value.node, "lower(_0)", value, *values)
     own = next((each for each in meanings if key_of(each) != "_0"), None)
     if own is None or not (is_ordered or needs_keys(meanings)):
         return
-    names = {each.name for each in meanings}
+    own = with_new_labels(own, meanings)
     # PostgreSQL converts the other operand to `text` if one has that type.
     is_plain = "text" in names or {"citext", "varchar"} <= names
     for value in values:
@@ -80,7 +107,10 @@ def warn_of_text(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -
         elif OTHER in names:
             editor.warn([value], "the values sort as text, and not by their type in PostgreSQL")
         elif is_ordered and (collation := value.meaning.collation):
-            editor.warn([value], f"text sorts by code points, and not by the collation {collation}")
+            problem = f"text sorts by code points, and not by the collation {collation}"
+            editor.warn([value], f'{problem}; with `collate "C"`, PostgreSQL does the same')
+        elif is_ordered and value.meaning.new_labels:
+            editor.warn([value], "a new label sorts last until the capture has published its place")
 
 
 def warn_of_groups(editor: Editor, value: Value) -> None:
