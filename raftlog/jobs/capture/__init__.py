@@ -48,12 +48,14 @@ The topics:
     avro_encoding.py   Avro, and its schemas in the registry
     state.py           PURE: what a capture stores in its own topic
     writer.py          commits events and state in one transaction
+    checkpoints.py     tells readers where the last whole transaction ends, and its time
     topics.py          creates topics, and checks that they end with the committed records
     topic_configs.py   changes the configs that the capture chose, when a key comes or goes
 
 Terms:
     attempt            One run, from a start to the next error.
     position           How far the WAL has been delivered to the topics.
+    checkpoint         Where all topics ended after one whole database transaction.
     survey             One read of the table definitions from the catalog.
     step               A part of a snapshot that is read in one database transaction.
     reread             A repeated snapshot without a `t`, of a table whose keys are unchanged.

@@ -101,6 +101,7 @@ class Attempt:
 
     def _survey(self) -> list[Table]:
         """Stream up to a new survey, and return the tables that need a snapshot."""
+        self._writer.checkpoints.probe(self._database.wal_lsn)
         survey = with_index_keys(self._database.survey(), self._options, self._state)
         self._tables.note_survey(survey)
         self._follow_to(survey.start_lsn)

@@ -54,6 +54,10 @@ class Decoder:
         lsn = max(self._stored.lsn, self.seen_lsn)
         return Position(lsn, self._stored.first_lsn, self._last, self._change_count)
 
+    @property
+    def is_between_transactions(self) -> bool:
+        return self._change_count is None
+
     def forget_tables(self) -> None:
         """Call this when the state of a table has changed."""
         self._events.clear()

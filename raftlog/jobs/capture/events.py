@@ -45,6 +45,13 @@ class Gap(NamedTuple):
     place: int  # Its index in `records`.
 
 
+class Boundary(NamedTuple):
+    """A place in a batch that is between two database transactions."""
+
+    lsn: Lsn
+    counts: dict[tuple[str, int], int]  # The records before it, by topic and partition.
+
+
 class Batch:
     """The records of the next Kafka transaction, by topic and partition."""
 
@@ -52,6 +59,8 @@ class Batch:
         self.records: defaultdict[tuple[str, int], list[Record]] = defaultdict(list)
         self.size_bytes = 0
         self.gaps: list[Gap] = []
+        # Only the first one is kept. Counting after each transaction would slow the capture down.
+        self.boundary: Boundary | None = None
         # For erasure.py: the index of the last `t` in each partition of a topic, and the topics
         # that get an event with values which its row no longer has, each with True if it has a key.
         self.truncations: dict[str, list[int]] = {}
@@ -69,7 +78,12 @@ class Batch:
     def is_full(self) -> bool:
         return self.size_bytes >= BATCH_BYTES_MAX
 
+    def end(self, lsn: Lsn) -> Boundary:
+        """Return the present end, which must be between two transactions."""
+        return Boundary(lsn, {key: len(records) for key, records in self.records.items()})
+
     def clear(self) -> None:
+        self.boundary = None
         self.records.clear()
         self.truncations.clear()
         self.stale_topics.clear()

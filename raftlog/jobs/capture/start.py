@@ -106,7 +106,9 @@ class Starter:
         # A wrong command must not disturb the running capture, so these checks precede the fence.
         self._check_command(read_state(brokers, self._options.name), brokers, database, server)
         ensure_state_topic(brokers, self._options.name)
-        writer = self._writer = Writer(brokers, self._options.name, on_wait)
+        writer = self._writer = Writer(
+            brokers, self._options.name, on_wait, is_continuous=not self._options.until_end
+        )
         state = writer.state
         self._check_owner(state)
 

@@ -173,6 +173,7 @@ class Stream:
             self._commit()
             self.finish()
             raise Stopped
+        self._writer.checkpoints.probe(self._database.wal_lsn)
         if self._is_commit_due():
             self._commit()
         self.keep_alive()
@@ -196,6 +197,8 @@ class Stream:
             if not handle(data, end_lsn=end_lsn):
                 self._unread = data
                 return
+            if batch.boundary is None and self._decoder.is_between_transactions:
+                batch.boundary = batch.end(self._decoder.seen_lsn)
             if gaps and len(gaps) >= self._large_values.gaps_max:
                 self._large_values.fill(self.keep_alive)
             if batch.is_full:
@@ -214,6 +217,7 @@ class Stream:
         batch = self._writer.batch
         # A server that shuts down waits until all that it has sent is confirmed.
         is_urgent = bool(batch.records) or self._decoder.is_answer_wanted
+        is_urgent = is_urgent or self._writer.has_heartbeat_at(self._decoder.position)
         interval_s = COMMIT_INTERVAL_S if is_urgent else IDLE_COMMIT_INTERVAL_S
         return batch.is_full or time.monotonic() - self._committed_s >= interval_s
 

@@ -26,6 +26,8 @@ STATE_CONFIGS: Final = {
     "segment.bytes": str(4 * 1024 * 1024),
     "delete.retention.ms": "60000",
 }
+# Each reader of definitions begins with all checkpoints that are not compacted yet.
+DEFINITIONS_CONFIGS: Final = STATE_CONFIGS | {"segment.bytes": str(1024 * 1024)}
 EVENT_CONFIGS: Final = {"max.message.bytes": str(RECORD_BYTES_MAX)}
 
 
@@ -42,7 +44,7 @@ def ensure_state_topic(brokers: Brokers, name: str, *, validate_only: bool = Fal
 
 
 def ensure_definitions_topic(brokers: Brokers, prefix: str, *, validate_only: bool = False) -> None:
-    _ensure(brokers, definitions_topic(prefix), 1, STATE_CONFIGS, validate_only=validate_only)
+    _ensure(brokers, definitions_topic(prefix), 1, DEFINITIONS_CONFIGS, validate_only=validate_only)
 
 
 def ensure_event_topic(

@@ -27,8 +27,9 @@ from raftlog.records.captured.definitions import (
 )
 from raftlog.records.sending.producers import QUEUE_KIB_MAX
 
+from .checkpoints import Checkpoints
 from .events import BATCH_BYTES_MAX, Batch, Record
-from .state import LastRecord, Remains, TableState, state_partition
+from .state import LastRecord, Position, Remains, TableState, state_partition
 from .topics import checksum_of, partition_problem, read_state
 
 if TYPE_CHECKING:
@@ -52,8 +53,16 @@ class Writer:
     `on_wait` gets the seconds for which the cluster has not answered, and may raise.
     """
 
-    def __init__(self, brokers: Brokers, name: str, on_wait: Callable[[float], object]) -> None:
+    def __init__(
+        self,
+        brokers: Brokers,
+        name: str,
+        on_wait: Callable[[float], object],
+        *,
+        is_continuous: bool = True,
+    ) -> None:
         self.batch = Batch()
+        self.checkpoints = Checkpoints(name, is_continuous=is_continuous)
         self._brokers = brokers
         self._name = name
         self._state_topic = state_partition(name).topic
@@ -75,6 +84,10 @@ class Writer:
     def has_changes(self) -> bool:
         return bool(self.batch.records) or self.state.records() != self._committed
 
+    def has_heartbeat_at(self, position: Position) -> bool:
+        """True if a commit at this position would publish a heartbeat."""
+        return bool(self._definitions) and self.checkpoints.has_heartbeat_at(position)
+
     def restart_topic(self, topic: TopicName) -> None:
         """Skip the check of a topic's last records, because the batch has a truncation for it."""
         self._restarted.add(topic)
@@ -93,7 +106,7 @@ class Writer:
 
     def commit(self) -> int:
         """Commit the batch and the state. Return the number of records that the batch had."""
-        if not self.has_changes:
+        if not (self.has_changes or self.has_heartbeat_at(self.state.position)):
             return 0
         count = sum(map(len, self.batch.records.values()))
         with self._writer.transaction() as self._produce:
@@ -108,6 +121,8 @@ class Writer:
                     self._produce(self._state_topic, msgspec.json.encode(value), name, 0)
                     if isinstance(value, TableState):
                         self._send_definition(value)
+            if self._definitions:
+                self._send_checkpoint()
         self._committed = records
         self._restarted.clear()
         self.batch.clear()
@@ -147,8 +162,19 @@ class Writer:
         prefix = self.state.identity.prefix
         topic = definitions_topic(prefix)
         self._look_up(topic)
-        self._produce(topic, encode_definition(definition), key_of(prefix, table.topic), 0)
+        # After a loss, a topic may never reach its checkpoint again. Readers must not wait for it.
+        has_checkpoints = definition.status == "followed"
+        value = encode_definition(
+            msgspec.structs.replace(definition, has_checkpoints=has_checkpoints)
+        )
+        self._produce(topic, value, key_of(prefix, table.topic), 0)
         self._definitions[table.topic] = definition
+
+    def _send_checkpoint(self) -> None:
+        assert self.state.identity is not None
+        topic = definitions_topic(self.state.identity.prefix)
+        for key, value in self.checkpoints.records(self.state, self.batch):
+            self._produce(topic, value, key, 0)
 
     def _send_batch(self, record_count: int) -> dict[TopicPartition, Offset]:
         """Return the offset of the last record in each partition."""

@@ -29,7 +29,9 @@ window_index.py  finds the records of a window in a topic
 retention.py     tells what retention will take, and estimates what it has taken
 view.py          a query of tables alone, which is one window
 lookups.py       gives a query the present rows of its tables and files
-live_table.py    reads a table's topic to its end, and again after a migration
+common_point.py  reads the tables of a capture up to the end of the same transaction
+capture_waits.py decides whether records must wait for a capture, and explains long waits
+live_table.py    reads a table's topic, and again after a migration
 table_rows.py    applies records to the rows of a table
 file_versions.py notices that a file has changed
 output.py        the interface of the target and of the terminal

@@ -43,7 +43,7 @@ from .table_rows import ROW_ID, ChangedRows, LatestRecords
 
 
 class LiveTable:
-    """Call `refresh` before using the rows, and `close` at the end. All raise ClientError."""
+    """Call `refresh` or `read_to` first, and `close` at the end. All raise ClientError."""
 
     def __init__(
         self, client: TableClient, name: str, query: Query, options: Options, events: Events
@@ -57,7 +57,7 @@ class LiveTable:
         self._options = options
         self._events = events
         self._warn_once = lru_cache(events.warn)
-        self._has_changes = name.lower() in map(str.lower, options.latest_rows)
+        self.has_changes = name.lower() in map(str.lower, options.latest_rows)
         try:
             self._retention = Retention.of(client.topic_configs(name))
         except NotAuthorized:
@@ -92,6 +92,19 @@ class LiveTable:
         hidden += filter(self._query.may_need_values, self.content.gone)
         names = [name for name in table.column_names if name not in (ROW_ID, *hidden)]
         return table.select(names or [PARTITION])  # DuckDB needs a column, even for a count.
+
+    @property
+    def capture(self) -> str:
+        """The name of its capture. It is empty without a definition."""
+        return self.definition.capture if self.definition else ""
+
+    @property
+    def is_followed(self) -> bool:
+        return self.definition is not None and self.definition.status == "followed"
+
+    @property
+    def has_checkpoints(self) -> bool:
+        return self.definition is not None and self.definition.has_checkpoints
 
     @property
     def awaited(self) -> str | None:
@@ -134,13 +147,28 @@ class LiveTable:
     def refresh(self, bytes_max: int) -> None:
         """Read to the end of the topic. Raises Obstacle if the rows need more memory."""
         while True:
+            self.find_ends()
+            if self.read_to(_ends_of(self.topic), bytes_max):
+                return
+
+    def find_ends(self) -> None:
+        self._found_ms = int(time.time() * 1000)
+        self._move_to(self._client.find(self.topic.name))
+
+    def read_to(self, ends: Mapping[int, int], bytes_max: int) -> bool:
+        """Read up to offsets that `find_ends` has seen. Raises Obstacle, like `refresh`.
+
+        Return False if the rows are not those that the table had there. Then try later offsets.
+        """
+        while True:
             try:
-                if self._read_to_end(bytes_max):
-                    break
+                is_read = self._read_records(ends, bytes_max)
+                break
             except ReadAgain:
                 self._rewind()
         known = self.definition
         self._newer = [raw for raw in self._newer if known and has_newer_records(raw, known)]
+        return is_read and all(ends.get(n, 0) >= end for n, end in self._needed_ends.items())
 
     def _merge_partitions(self, read_before: Mapping[int, int]) -> None:
         """Leave one row for each key. A capture sees to that itself."""
@@ -160,7 +188,7 @@ class LiveTable:
         return pc.less(table[OFFSET], limits[table[PARTITION].to_numpy()])
 
     def _reset(self) -> None:
-        kind = ChangedRows if self._has_changes else LatestRecords
+        kind = ChangedRows if self.has_changes else LatestRecords
         self.content = kind(self._client, self.topic, self._query, self._options, self._events.warn)
         self.content.begin(self.definition)
         self._rewind()
@@ -168,6 +196,7 @@ class LiveTable:
     def _rewind(self) -> None:
         """Begin at the latest snapshot. Earlier events may have outdated keys and types."""
         self._newer = []
+        self._needed_ends: Mapping[int, int] = {}  # Before these, compacted rows may be missing.
         firsts = self.definition.snapshot.start_offsets if self.definition else {}
         starts = {
             number: min(max(kept.start, firsts.get(number, 0)), kept.stop)
@@ -178,14 +207,12 @@ class LiveTable:
         )
         self.version += 1
 
-    def _read_to_end(self, bytes_max: int) -> bool:
-        """Return False if the rows are not yet a state that the table has had."""
-        now_ms = int(time.time() * 1000)
-        self._move_to(self._client.find(self.topic.name))
+    def _read_records(self, ends: Mapping[int, int], bytes_max: int) -> bool:
+        """Return False if the rows were dropped, and must be read again."""
         before = self.position
-        unread = self.unread
+        unread = {n: range(before.offsets.get(n, 0), end) for n, end in ends.items()}
         if not count_of(unread):
-            return self._keeps_definition()
+            return self.keeps_definition()
         lasts = dict(before.last_records)
         with closing(self._scanner.chunks(unread)) as chunks:
             for raw in filter(len, (chunk.batch for chunk in chunks)):
@@ -196,23 +223,25 @@ class LiveTable:
                 self._check_size(bytes_max)
         self._merge_partitions(before.offsets)
         self.content.deletes.clear()
-        ends = {number: each.stop for number, each in unread.items()}
         found = {number: self._scanner.epoch_before(number, end) for number, end in ends.items()}
         epochs = {**before.epochs, **{n: each for n, each in found.items() if each is not None}}
-        self.position = Position(before.facts, ends, epochs, lasts).with_facts(caught_up_ms=now_ms)
+        self.position = Position(before.facts, ends, epochs, lasts)
+        if ends == _ends_of(self.topic) or before.facts.caught_up_ms is None:
+            self.position = self.position.with_facts(caught_up_ms=self._found_ms)
         # Compaction may have removed a key's record in favour of one after these offsets.
-        is_whole = not self._scanner.is_compacted(unread)
+        if self._scanner.is_compacted(unread):
+            self._needed_ends = _ends_of(self._client.find(self.topic.name))
         with suppress(PossibleLoss):
             self._losses.after_reading(before, self.topic, unread, self._retention)
             self._losses.check_new_epochs(before, self.topic, epochs)
-            return self._keeps_definition() and is_whole
+            return self.keeps_definition()
         self._reset()
         return False
 
     def _apply(self, raw: pa.RecordBatch) -> None:
         content = self.content
         content.apply(raw)
-        if self._has_changes and self.definition and has_newer_records(raw, self.definition):
+        if self.has_changes and self.definition and has_newer_records(raw, self.definition):
             self._newer.append(raw.drop_columns(["key", "value"]))
         is_denied = not self.definition and self._client.definitions.is_denied(self.topic.name)
         if is_denied and has_captured_records(raw):
@@ -243,7 +272,7 @@ class LiveTable:
             self.version += 1
         self.topic = topic
 
-    def _keeps_definition(self) -> bool:
+    def keeps_definition(self) -> bool:
         """Read the definition. Drop the rows and return False if it has changed their meaning."""
         old = self.definition
         new = self._client.definitions.of(self.topic.name)
@@ -262,6 +291,10 @@ class LiveTable:
                 f"with the rows of {self.topic.name}, the tables need more than "
                 f"{size_text(self._options.memory_bytes)} of memory; {BEYOND_MEMORY}"
             )
+
+
+def _ends_of(topic: Topic) -> dict[int, int]:
+    return {number: kept.stop for number, kept in topic.offsets.items()}
 
 
 def _shape_of(definition: Definition | None) -> object:

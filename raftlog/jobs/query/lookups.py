@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
+import time
+from collections import defaultdict
 from contextlib import ExitStack, closing
 from typing import Final
+
+import pyarrow.compute as pc
 
 from raftlog.jobs.runtime.retries import pause
 from raftlog.jobs.runtime.work import PossiblyStale
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
+from raftlog.tables.scan import Chunk, Offsets
+from raftlog.text.display import duration_text
 
+from .capture_waits import CaptureClock, CaptureWait
+from .common_point import Awaited, CommonPoint, why_no_common_point
 from .live_table import LiveTable
 from .options import Options
 from .query import Query
 
 WAIT_S: Final = 0.2
+POLL_S: Final = 0.1  # During a wait that is probably short.
+CHUNK_WAIT_S_MAX: Final = 10.0  # Then the step ends, and its commit keeps the offsets alive.
 
 
 class Lookups:
@@ -33,14 +43,27 @@ class Lookups:
         self._options = options
         self._events = events
         self._versions: list[int] = []
+        self._point = CommonPoint(client, self.tables)
+        self._clocks: defaultdict[str, CaptureClock] = defaultdict(CaptureClock)
+        self._table_wait = CaptureWait(client.brokers, events.warn)
+        self._record_wait = CaptureWait(client.brokers, events.warn)
+        self._warning: str | None = None
+        self._old_topics: set[str] = set()  # The tables whose age was printed.
+
+    @property
+    def notes(self) -> list[str]:
+        """What the query waits for, and how old the tables are that it does not wait for."""
+        wait = self._table_wait.note or self._record_wait.note
+        return [*([wait] if wait else []), *self._ages().values()]
+
+    @property
+    def has_explained_wait(self) -> bool:
+        return self._table_wait.is_explained or self._record_wait.is_explained
 
     def refresh(self) -> bool:
         """Read all that is new, and return True if anything has changed."""
-        while awaited := self._read_tables():
-            if self._options.until_end:
-                raise PossiblyStale(f"the capture has not sent {awaited} yet; let it run")
-            self._events.warn(f"waiting until the capture has sent {awaited}")
-            pause(WAIT_S, self._events.polling)
+        self._read_tables()
+        self._warn_of_captures()
         versions = [table.version for table in self.tables]
         is_changed = versions != self._versions
         self._versions = versions
@@ -61,9 +84,88 @@ class Lookups:
             for number, kept in self._client.find(table.topic.name).offsets.items()
         )
 
-    def _read_tables(self) -> str | None:
-        free_bytes = self._options.memory_bytes
+    def wait_for_captures(self, chunk: Chunk, seen: Offsets) -> bool:
+        """Bring the tables up to the time of a stream's records. Return False if that takes long.
+
+        The stream had the offsets `seen` before the last `refresh`.
+        """
+        began_s = time.monotonic()
+        while capture := self._late_capture(chunk, seen):
+            what = f"the changes up to the next records of {self._query.topic}"
+            self._continue_wait(self._record_wait, Awaited(capture, what))
+            if time.monotonic() - began_s >= CHUNK_WAIT_S_MAX:
+                return False
+            if self._has_news():
+                self.refresh()
+        self._record_wait.end()
+        return True
+
+    def _has_news(self) -> bool:
+        """True if a capture has come further, or may be gone. This costs less than `refresh`."""
+        known = self._point.progress
+        is_long = self._record_wait.note is not None
+        return is_long or self._client.definitions.progress_of(list(known)) != known
+
+    def _late_capture(self, chunk: Chunk, seen: Offsets) -> str | None:
+        late = None
         for table in self.tables:
-            table.refresh(free_bytes)
-            free_bytes -= table.content.table.nbytes
-        return next(filter(None, (table.awaited for table in self.tables)), None)
+            if not (table.has_checkpoints and len(chunk.batch)):
+                continue
+            heartbeat = self._point.progress[table.topic.name].heartbeat
+            if heartbeat is not None and not heartbeat.is_continuous:
+                continue
+            time_ms = pc.max(chunk.batch["timestamp"].cast("int64")).as_py()
+            if heartbeat is None or not self._clocks[table.capture].has_passed(
+                heartbeat,
+                time_ms=-1 if time_ms is None else time_ms,
+                now_ms=int(time.time() * 1000),
+                offsets=chunk.offsets,
+                seen=seen,
+            ):
+                late = table.capture
+        return late
+
+    def _read_tables(self) -> None:
+        offsets = [table.position.offsets for table in self.tables]
+        while awaited := self._point.read(self._options.memory_bytes):
+            self._continue_wait(self._table_wait, awaited)
+        has_moved = offsets != [table.position.offsets for table in self.tables]
+        held_back = self._point.held_back
+        if held_back and not has_moved:
+            self._table_wait.continue_for(held_back)
+        else:
+            self._table_wait.end()
+
+    def _continue_wait(self, wait: CaptureWait, awaited: Awaited) -> None:
+        wait.continue_for(awaited)
+        if wait.note and self._options.until_end:
+            raise PossiblyStale(f"the capture has not sent {awaited.what} yet; let it run")
+        pause(WAIT_S if wait.note else POLL_S, self._events.polling)
+
+    def _warn_of_captures(self) -> None:
+        warning = why_no_common_point(self.tables, is_view=self._query.is_view)
+        if warning and warning != self._warning:
+            self._events.warn(warning)
+        self._warning = warning
+        ages = self._ages()
+        for topic in sorted(ages.keys() - self._old_topics):
+            self._events.warn(ages[topic])
+        self._old_topics = set(ages)
+
+    def _ages(self) -> dict[str, str]:
+        """Return a note for each topic whose capture does not run all the time."""
+        ages = {}
+        for table in self.tables:
+            name = table.topic.name
+            progress = self._point.progress.get(name)
+            if not (table.definition and progress and progress.heartbeat):
+                continue
+            if table.definition.status == "removed":
+                reason = "was removed"
+            elif table.has_checkpoints and not progress.heartbeat.is_continuous:
+                reason = "runs with --until-end"
+            else:
+                continue
+            age = duration_text(max(time.time() - progress.heartbeat.time_ms / 1000, 0))
+            ages[name] = f"{name} is {age} old, because the capture {table.capture} {reason}"
+        return ages

@@ -103,6 +103,7 @@ class ContinuousQuery:
         self._is_idle = False
         self._done_s: float | None = None  # All that the source had then is committed.
         self._retries = Retries(until_end=options.until_end)
+        self._waited_s = 0.0  # How long the present step has waited for captures.
         self._report_s = 0.0
         self._warning_s = 0.0
         # By topic. They outlast an attempt, so that each warning is printed once.
@@ -176,16 +177,21 @@ class ContinuousQuery:
         problems += [Problem(Cause.DIFFERS, target, reason) for reason in reasons if target]
         problems += [each for watch in self._fields.values() for each in watch.problems]
         awaited = self._view.awaited_table if self._view else None
+        notes = [f"it waits for the first record of {awaited}"] if awaited else []
+        notes += self._lookups.notes if self._lookups else []
+        is_waiting = bool(self._lookups and self._lookups.has_explained_wait)
+        is_waiting &= self._retries.failure is None
+        sources = self._query.tables if self._query.is_view else [self._query.topic]
         return WorkReport(
             copied_count=self._read_count,
             lag_records=None if self._retries.failure else self._lag,
             lag_s=None if self._done_s is None else time.monotonic() - self._done_s,
-            is_idle=self._is_idle,
+            is_idle=self._is_idle or is_waiting,
             failure=self._retries.failure,
             problems=tuple(problems),
             links=self._links(target) if target else (),
-            notes=(f"it waits for the first record of {awaited}",) if awaited else (),
-            busy_sources=tuple(self._query.tables) if awaited else (),
+            notes=tuple(notes),
+            busy_sources=tuple(sources) if awaited or is_waiting else (),
             staged_count=self._prepared_count(),
             uncounted_sources=(source,) if self._lag is None else (),
         )
@@ -314,6 +320,7 @@ class ContinuousQuery:
         commit_s = time.monotonic() + IDLE_COMMIT_S
         while True:
             began_s = time.monotonic()
+            self._waited_s = 0.0
             topic = self._find()
             unread = self._unread(topic)
             self._lag = count_of(unread)
@@ -336,7 +343,7 @@ class ContinuousQuery:
                 if self._options.until_end:
                     return
                 # The larger a window, the longer it takes. This leaves half of a core to others.
-                took_s = time.monotonic() - began_s
+                took_s = time.monotonic() - began_s - self._waited_s
                 pause(max(PAUSE_S, min(took_s, STEP_S_MAX)), self._signals.polling)
                 self._wait_for_interval(began_s, lambda: count_of(self._unread(self._find())))
             self._signals.polling()
@@ -430,7 +437,10 @@ class ContinuousQuery:
         size_bytes = row_count = 0
         end_s = time.monotonic() + STEP_S_MAX
         with closing(self._chunks(wanted)) as chunks:
-            for raw, covered in chunks:
+            for chunk in chunks:
+                if not self._has_lookups_for(chunk, topic):
+                    break
+                raw, covered = chunk
                 for number, each in covered.items():
                     read[number] = range(read[number].start, each.stop)
                     if (epoch := self._scanner.epoch_before(number, each.stop)) is not None:
@@ -461,6 +471,17 @@ class ContinuousQuery:
             self._warning_s = time.monotonic() + WARNING_S
             count = counted(len(bad), "record")
             self._signals.warn(f"the result lacks {count}, such as {bad[0].reason}")
+
+    def _has_lookups_for(self, chunk: Chunk, topic: Topic) -> bool:
+        """Wait until the captures have passed these records. Return False if that takes long."""
+        assert self._lookups is not None
+        began_s = time.monotonic()
+        was_bound = self._query.is_bound
+        has_passed = self._lookups.wait_for_captures(chunk, topic.offsets)
+        self._waited_s += time.monotonic() - began_s
+        if was_bound and not self._query.is_bound:
+            raise Widened(self._source.types)
+        return has_passed
 
     def _take(self, raw: pa.RecordBatch, reasons: Reasons) -> int:
         """Decode records and pass them on. Add to the reasons, and return the count of rows."""

@@ -53,7 +53,7 @@ class View:
         self._gaps = self._accepted_losses()
 
     def step(self, *, idle_commit_s: float) -> None:
-        """Read the tables to their ends, and commit the rows that have changed."""
+        """Read what is new in the tables, and commit the rows that have changed."""
         is_changed = self._lookups.refresh()
         if is_changed and self.bind():
             if self._position is None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import threading
 import time
+from collections.abc import Sequence
 from typing import Final
 
 from raftlog.client.brokers import Brokers
@@ -21,6 +22,14 @@ from raftlog.records.fetching.ranges import offsets_of, records_in
 from raftlog.records.identity import Origin, identity_of, mirror_configs, moves_in
 from raftlog.system.clocks import monotonic_s
 
+from .checkpoints import (
+    Checkpoint,
+    Heartbeat,
+    TableProgress,
+    checkpoint_key,
+    decode_progress,
+    heartbeat_key,
+)
 from .definitions import Definition, decode_definition, places_of
 
 # A commit reaches its partitions one by one. A killed capture leaves its transaction open.
@@ -45,6 +54,29 @@ class DefinitionReader:
         """
         with self._lock:
             return self._find(topic, age_s_max)
+
+    def progress_of(self, topics: Sequence[TopicName]) -> dict[TopicName, TableProgress]:
+        """Return how far the captures of these topics have come. Raises ClientError.
+
+        The topics of one capture get the same checkpoint. Those without a definition are left out.
+        """
+        with self._lock:
+            names = {name for topic in topics for name, _ in places_of(topic)}
+            for name in names & self._logs.keys():
+                self._logs[name].read()
+            return {
+                topic: self._progress_of(topic, definition.capture)
+                for topic in topics
+                if (definition := self._find(topic, math.inf))
+            }
+
+    def _progress_of(self, topic: TopicName, capture: str) -> TableProgress:
+        places = ((self._logs[name].values, key) for name, key in places_of(topic))
+        values, key = next((values, key) for values, key in places if values.get(key))
+        checkpoint = decode_progress(capture, values.get(checkpoint_key(capture)), Checkpoint)
+        heartbeat = decode_progress(capture, values.get(heartbeat_key(capture)), Heartbeat)
+        offsets = None if checkpoint is None else checkpoint.offsets.get(key.decode(), {})
+        return TableProgress(offsets, heartbeat)
 
     def is_denied(self, topic: TopicName) -> bool:
         """True if the user was not allowed to read where `of` has last looked for this topic."""

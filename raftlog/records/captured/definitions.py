@@ -135,6 +135,8 @@ class Definition(Struct, frozen=True, kw_only=True):
     # Where the capture has left the topic, if the status is "removed". Exclusive, by partition.
     final_offsets: dict[int, Offset] = {}
     erasure: Erasure = Erasure()
+    # See checkpoints.py. An earlier release writes the definition again at its start, without this.
+    has_checkpoints: bool = False
 
     @property
     def name(self) -> str:

@@ -1,0 +1,87 @@
+"""Decides whether the records of a stream must wait for a capture, and explains long waits."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import NotAuthorized
+from raftlog.pipeline.status import has_job_topic, read_status
+from raftlog.records.captured.checkpoints import Heartbeat
+from raftlog.tables.scan import Offsets
+
+from .common_point import Awaited
+
+USUAL_WAIT_S: Final = 5.0  # A shorter wait is not worth a message.
+# The first new heartbeat may have begun before a record was written. The second has begun after it.
+HEARTBEATS_TO_PASS: Final = 2
+
+
+class CaptureClock:
+    """PURE: tells whether one capture has passed records of the stream.
+
+    It has if its time is after theirs. It also has after two more heartbeats, whatever the clocks
+    say. So a record from the future does not block the stream.
+    """
+
+    def __init__(self) -> None:
+        self._passed: Offsets = {}
+        self._awaited: Offsets = {}
+        self._heartbeats: set[Heartbeat] = set()  # Those seen since `_awaited` was.
+
+    def has_passed(
+        self, heartbeat: Heartbeat, *, time_ms: int, now_ms: int, offsets: Offsets, seen: Offsets
+    ) -> bool:
+        """Judge the records at `offsets`. The stream had `seen` before the heartbeat was read."""
+        if not _covers(self._awaited, offsets):
+            self._awaited = seen
+            self._heartbeats.clear()
+        self._heartbeats.add(heartbeat)
+        if len(self._heartbeats) > HEARTBEATS_TO_PASS:
+            self._passed = self._awaited
+            self._awaited = seen
+            self._heartbeats = {heartbeat}
+        # A heartbeat from the future proves nothing, and neither does a missing timestamp.
+        return 0 <= time_ms < heartbeat.time_ms <= now_ms or _covers(self._passed, offsets)
+
+
+def _covers(known: Offsets, offsets: Offsets) -> bool:
+    return all(each.stop <= known.get(n, range(0)).stop for n, each in offsets.items())
+
+
+class CaptureWait:
+    """One kind of wait, as the log and the job's status show it."""
+
+    def __init__(self, brokers: Brokers, warn: Callable[[str], None]) -> None:
+        self.note: str | None = None  # None unless the wait is unusual.
+        # True if the capture reports here. A fault is then its problem, and not the query's too.
+        self.is_explained = False
+        self._brokers = brokers
+        self._warn = warn
+        self._since_s: float | None = None
+
+    def end(self) -> None:
+        self.note = None
+        self.is_explained = False
+        self._since_s = None
+
+    def continue_for(self, awaited: Awaited) -> None:
+        """Begin the wait, or note that it lasts. Raises ClientError."""
+        if self._since_s is None:
+            self._since_s = time.monotonic()
+        if awaited.is_usual and time.monotonic() - self._since_s < USUAL_WAIT_S:
+            return
+        note = f"it waits until the capture {awaited.capture} has sent {awaited.what}"
+        if note != self.note:
+            self.note = note
+            self._warn(f"waiting until the capture {awaited.capture} has sent {awaited.what}")
+            self.is_explained = self._has_status(awaited.capture)
+
+    def _has_status(self, capture: str) -> bool:
+        with suppress(NotAuthorized):
+            if has_job_topic(self._brokers, capture):
+                return read_status(self._brokers, capture).kind == "capture"
+        return False
