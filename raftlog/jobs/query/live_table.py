@@ -114,6 +114,8 @@ class LiveTable:
             return None
         if not definition.snapshot.is_read_at(self.position.offsets):
             return f"the snapshot of {definition.name}"
+        if definition.is_repairing and not definition.has_right_values:
+            return f"the corrected rows of {definition.name}"
         return f"the new columns of {definition.name}" if self._newer else None
 
     def needed_places(self) -> Places:

@@ -114,10 +114,10 @@ class Lookups:
             heartbeat = self._point.progress[table.topic.name].heartbeat
             if heartbeat is not None and not heartbeat.is_continuous:
                 continue
-            time_ms = pc.max(chunk.batch["timestamp"].cast("int64")).as_py()
+            time_ms = pc.max(chunk.batch["timestamp_ms"]).as_py()
             if heartbeat is None or not self._clocks[table.capture].has_passed(
                 heartbeat,
-                time_ms=-1 if time_ms is None else time_ms,
+                time_ms=time_ms,
                 now_ms=int(time.time() * 1000),
                 offsets=chunk.offsets,
                 seen=seen,

@@ -1,0 +1,271 @@
+"""PostgreSQL judges every committed version of a view. Lookups wait for their capture."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+from confluent_kafka import Producer
+from raftlog_cli.main import run
+
+from raftlog.jobs.capture import events, writer
+from raftlog.jobs.capture.checkpoints import Checkpoints
+from raftlog.jobs.query import capture_waits, steps
+from raftlog.jobs.query.capture_waits import CaptureClock
+from raftlog.records.captured.checkpoints import Heartbeat
+from raftlog.tables.scan import Scanner
+from tests.contract.planted import Bug
+from tests.contract.processes import Process
+from tests.waiting import WAIT_S, eventually
+
+from .captures import Pipeline, read_events, read_messages
+
+pytestmark = pytest.mark.long
+
+TABLES = ("orders", "items", "prices")
+SCHEMA = (
+    "CREATE TABLE orders (id int PRIMARY KEY, land int)",
+    "CREATE TABLE items (id int PRIMARY KEY, product int)",
+    "CREATE TABLE prices (id int PRIMARY KEY, cents int)",
+)
+QUERY = (
+    "select coalesce(land, -1) land, count(o.id) orders, count(i.id) items, count(p.id) prices, "
+    "coalesce(sum(cents), 0)::int cents from {orders} o full join {items} i on i.id = o.id "
+    "full join {prices} p on p.id = product group by 1"
+)
+PRICES = "INSERT INTO prices SELECT n, {} FROM generate_series(1, 60) n"
+WAITING = "has sent the end of a transaction"
+
+
+def run_capture(words: list[str], dies: bool) -> int | None:
+    """Commit every few events. With `dies`, die while a transaction is reloading the prices."""
+    events.BATCH_BYTES_MAX = 8000
+    commit = writer.Writer.commit
+
+    def commit_and_die(self: writer.Writer) -> int:
+        count = commit(self)
+        if dies and count and 10 < (self.state.position.change_count or 0) < 60:
+            os._exit(9)
+        return count
+
+    writer.Writer.commit = commit_and_die
+    return run(words)
+
+
+def run_view(words: list[str]) -> int | None:
+    steps.PAUSE_S = 0.05
+    capture_waits.USUAL_WAIT_S = 0.5
+    return run(words)
+
+
+class Shop:
+    """Three tables, their capture and their view. It keeps each answer that PostgreSQL has had."""
+
+    def __init__(self, pipeline: Pipeline, folder: Path, seed: int = 0) -> None:
+        self.pipeline = pipeline
+        self.random = Random(seed)
+        self.answers: list[set[Any]] = []
+        self.target = f"{pipeline.database.name}_view"
+        self._folder = folder
+        self._processes: list[Process] = []
+        topics = {table: pipeline.topic(table) for table in TABLES}
+        text = QUERY.format(**{table: f'"{topic}"' for table, topic in topics.items()})
+        self.words = ["sql", text, "--key=land", "--into", self.target, f"--timeout={WAIT_S}"]
+        self.words += [f"--latest-rows={topic}" for topic in topics.values()]
+        self.commit(*SCHEMA, PRICES.format(1))
+        pipeline.capture(*TABLES, "--partitions=2")
+        pipeline.command(
+            "topics", "create", self.target, "--partitions=1", "--config=cleanup.policy=compact"
+        )
+
+    def close(self) -> None:
+        for process in self._processes:
+            process.kill()
+
+    def _start(self, program: Any) -> Process:
+        self._processes.append(process := Process())
+        log = self._folder / f"{len(self._processes)}.log"
+        process.start(program, log)
+        return process
+
+    def start_view(self) -> Process:
+        return self._start(partial(run_view, [*self.words, "-b", self.pipeline.servers]))
+
+    def start_capture(self, *, dies: bool) -> Process:
+        words = ["capture", self.pipeline.database.url, *TABLES, "-b", self.pipeline.servers]
+        return self._start(partial(run_capture, words, dies))
+
+    def commit(self, *statements: str) -> None:
+        query = QUERY.format(**{each: each for each in TABLES})
+        self.answers.append(set(self.pipeline.database.run("; ".join(statements), query)))
+
+    def change(self) -> None:
+        random = self.random
+        for _ in range(15):
+            new = len(self.answers)
+            old = random.randrange(new)
+            choices = [
+                f"DELETE FROM items WHERE id = {old}; DELETE FROM orders WHERE id = {old}",
+                f"UPDATE prices SET cents = cents + {new} WHERE id % 20 = {old % 20}",
+                f"UPDATE orders SET land = 3 - land WHERE id = {old}",
+            ]
+            self.commit(
+                f"INSERT INTO orders VALUES ({new}, {random.randrange(4)})",
+                random.choice(choices),
+                f"INSERT INTO items VALUES ({new}, {random.randint(1, 60)})",
+            )
+
+    def die_in_a_reload(self, emptying: str) -> None:
+        capture = self.start_capture(dies=True)
+        self.change()
+        self.commit(f"{emptying} prices", PRICES.format(len(self.answers)))
+        with pytest.raises(EOFError):  # The process is gone.
+            capture.wait()
+
+    def _versions(self) -> Iterator[set[Any]]:
+        """Yield the rows after each Kafka transaction. Its marker leaves a gap in the offsets."""
+        records = read_messages(self.pipeline.servers, self.target)
+        offsets = {each.offset() for each in records}
+        rows = {}
+        for each in records:
+            rows[each.key()] = each.value()
+            if each.offset() + 1 not in offsets:
+                yield {tuple(json.loads(value).values()) for value in rows.values() if value}
+
+    def judge(self) -> bool:
+        """Check all versions and their order. Return True if the last one is the present answer."""
+        place = 0
+        version = None
+        for version in self._versions():
+            assert version in self.answers[place:], "PostgreSQL never had this answer"
+            place = self.answers.index(version, place)
+        return version == self.answers[-1]
+
+    def wait_until_held(self, view: Process) -> None:
+        eventually(lambda: self.judge() or WAITING in view.output, "the view to wait")
+
+
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.soak) for n in range(1, 6))]
+)
+def test_each_version_is_an_answer_of_postgres(pipeline: Pipeline, tmp_path: Path, seed: int):
+    with closing(Shop(pipeline, tmp_path, seed)) as shop:
+        view = shop.start_view()
+        eventually(shop.judge, "the first version")
+        shop.die_in_a_reload("TRUNCATE")
+        shop.wait_until_held(view)
+        view.kill()
+        shop.wait_until_held(shop.start_view())
+
+        capture = shop.start_capture(dies=False)
+        eventually(shop.judge, "the rest of the transaction")
+        shop.change()
+        capture.kill()
+        shop.start_capture(dies=False)
+        shop.commit("DELETE FROM prices", PRICES.format(7))
+        shop.commit("ALTER TABLE prices ALTER cents TYPE bigint USING cents * 2")
+        shop.change()
+        eventually(shop.judge, "the last version")
+
+
+def test_a_planted_bug_is_noticed(pipeline: Pipeline, tmp_path: Path) -> None:
+    bug = Bug("raftlog.jobs.query.live_table:LiveTable.has_checkpoints.fget", False)
+    with closing(Shop(pipeline, tmp_path)) as shop:
+        shop.die_in_a_reload("DELETE FROM")
+        with bug.planted():
+            pipeline.command(*shop.words, "--until-end")
+        with pytest.raises(AssertionError, match="never had"):
+            shop.judge()
+
+
+def test_compaction_and_a_downgrade(
+    pipeline: Pipeline, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(capture_waits, "USUAL_WAIT_S", 0)
+    with closing(Shop(pipeline, tmp_path)) as shop:
+        shop.die_in_a_reload("DELETE FROM")
+        # Compaction may have removed rows of the checkpoint in favour of the later deletes.
+        with monkeypatch.context() as patch:
+            patch.setattr("raftlog.jobs.runtime.retries.RETRY_S_MAX", -1)
+            patch.setattr(Scanner, "is_compacted", lambda *_: True)
+            said = pipeline.command(*shop.words, "--until-end", status=1)
+        assert "has not sent the end of a transaction" in said
+
+        def encode_as_before(definition: Any) -> bytes:
+            return msgspec.json.encode(msgspec.structs.replace(definition, has_checkpoints=False))
+
+        monkeypatch.setattr(writer, "encode_definition", encode_as_before)
+        monkeypatch.setattr(Checkpoints, "records", lambda *_: ())
+        pipeline.capture(*TABLES)
+        assert "is of an earlier release" in pipeline.command(*shop.words, "--until-end")
+        eventually(shop.judge, "the last version")
+
+
+def test_a_lookup_waits_only_for_a_continuous_capture(pipeline: Pipeline, tmp_path: Path) -> None:
+    name = pipeline.database.name
+    users = pipeline.topic("users")
+    producer = Producer({"bootstrap.servers": pipeline.servers})
+
+    def sign_up(user: int, ahead_s: int = 0) -> None:
+        pipeline.database.run(f"INSERT INTO users VALUES ({user})")
+        time_ms = int(1000 * (time.time() + ahead_s))
+        producer.produce(f"{name}_in", json.dumps({"n": user}), timestamp=time_ms)
+        assert producer.flush(WAIT_S) == 0
+
+    def joined(count: int) -> list[int | None]:
+        read = partial(read_events, pipeline.servers, f"{name}_out")
+        eventually(lambda: len(read()) == count, "the join")
+        return [each.value["id"] for each in read()]
+
+    def is_wait_reported() -> bool:
+        return f"it waits until the capture {name}" in pipeline.command("jobs", "list", "--json")
+
+    pipeline.database.run("CREATE TABLE users (id int PRIMARY KEY)")
+    pipeline.command("topics", "create", f"{name}_in", "--partitions=1")
+    pipeline.capture("users")
+    sign_up(1)
+    words = ["sql", f'select n, id from {name}_in left join "{users}" on id = n']
+    words += ["--latest-rows", users, "--into", f"{name}_out", "-b", pipeline.servers]
+    query = Process()
+    query.start(partial(run_view, words), tmp_path / "query.log")
+    try:
+        assert joined(1) == [None]
+        assert f"old, because the capture {name} runs with --until-end" in query.output
+        with pipeline.running("users") as capture:
+            capture.wait_until_caught_up()
+        sign_up(2)
+        eventually(is_wait_reported, "the note")
+        with pipeline.running("users"):
+            sign_up(3, ahead_s=1800)
+            assert joined(3) == [None, 2, 3]
+        sign_up(4)
+        pipeline.command("jobs", "remove", name, "--yes")
+        assert joined(4) == [None, 2, 3, None]
+        assert f"old, because the capture {name} was removed" in query.output
+    finally:
+        query.kill()
+
+
+@pytest.mark.parametrize(
+    ("record_ms", "capture_ms", "count"),
+    [(500, 900, 0), (900, 900, 1), (9999, 900, 2), (-1, 900, 2), (500, 0, 2), (500, 9999, 2)],
+)
+def test_how_many_heartbeats_a_record_waits(record_ms: int, capture_ms: int, count: int) -> None:
+    has_passed = partial(
+        CaptureClock().has_passed,
+        time_ms=record_ms,
+        now_ms=1000,
+        offsets={0: range(5)},
+        seen={0: range(9)},
+    )
+    passed = [has_passed(Heartbeat(capture_ms + n, is_continuous=True)) for n in range(3)]
+    assert passed.index(True) == count
