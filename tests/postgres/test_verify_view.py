@@ -14,8 +14,8 @@ from .captures import Pipeline
 
 QUERY = (
     "select who, count(*), sum(bills.total) total, avg(id) mean, max(due) due, max(id) {} 2 half, "
-    "date_trunc('month', max(due)::date) began, max(id) * interval '1 year 90 minutes' span, "
-    "to_json(who) quoted, max(due) < now() is_late "
+    "date_trunc('month', max(due)::date)::date began, max(id) * interval '1 year 90 minutes' span, "
+    "to_json(who) quoted "
     "from bills where who like '%' group by who"
 )
 

@@ -11,7 +11,6 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
-from zoneinfo import ZoneInfo
 
 import pyarrow as pa
 
@@ -68,11 +67,11 @@ class ViewRows(NamedTuple):
                 return [name]
         return []
 
-    def paired(self, name: str, column: Column, zone: str) -> tuple[list[Any], list[Any]]:
+    def paired(self, name: str, column: Column) -> tuple[list[Any], list[Any]]:
         """Return the values of the view and of PostgreSQL, without differences of spelling."""
         kind = column.type.kind
-        own = [_respelled(row.get(name), kind, zone) for row in self.rows]
-        other = [_respelled(value, kind, zone) for value in column.values]
+        own = [_respelled(row.get(name), kind) for row in self.rows]
+        other = [_respelled(value, kind) for value in column.values]
         if name in self.float_names or kind in ("float4", "float8"):
             with suppress(*UNREADABLE):
                 return _rounded(own, other, REAL_DIGITS if kind == "float4" else DOUBLE_DIGITS)
@@ -109,15 +108,12 @@ def _object_in(data: bytes) -> dict[str, Any]:
     return {}
 
 
-def _respelled(value: Any, kind: str, zone: str) -> Any:
+def _respelled(value: Any, kind: str) -> Any:
     with suppress(*UNREADABLE):
         if kind == "bpchar" and isinstance(value, str):
             return value.rstrip(" ")
-        if kind == "timestamptz":
-            moment = datetime.fromisoformat(value)
-            # Only PostgreSQL gives a zone to the `date_trunc` of a date.
-            zoned = moment if moment.tzinfo else moment.replace(tzinfo=ZoneInfo(zone))
-            return zoned.astimezone(UTC).isoformat()
+        if kind == "timestamptz" and (moment := datetime.fromisoformat(value)).tzinfo:
+            return moment.astimezone(UTC).isoformat()
         if kind == "interval" and (parts := INTERVAL.fullmatch(value)):
             years, months, days, hours, minutes, seconds = map(Decimal, parts.groups("0"))
             seconds += ((days * 24 + hours) * 60 + minutes) * 60

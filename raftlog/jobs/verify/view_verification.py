@@ -77,8 +77,7 @@ def verify_view(
         translated = _with_database_names(text, topics, source)
         uses_clock = clock_among(parsed(text, topics).nodes) is not None
         client = stack.enter_context(connect(TableClient, brokers))
-        zone = layout.time_zone or UTC
-        rounds = _Rounds(target, zone, stack.enter_context(closing(Suspects())))
+        rounds = _Rounds(target, stack.enter_context(closing(Suspects())))
         tables = [_Table(brokers, topic, source, rounds.result) for topic in topics]
         limit_s = max(LIMIT_S_MIN, client.session().timeout_s)
         count = CLOCK_ROUNDS_MAX if uses_clock else ROUNDS_MAX
@@ -88,7 +87,9 @@ def verify_view(
             on_progress(number / count, f"comparing {target}")
             view = read_view(client, target)
             ends = [client.find(topic).offsets for topic in topics]
-            answer = answer_to(source.connection, translated, zone=zone, limit_s=limit_s)
+            answer = answer_to(
+                source.connection, translated, zone=layout.time_zone or UTC, limit_s=limit_s
+            )
             is_last = number == count or lag is not None
             rounds.add(view, answer, may_decide=is_last or ends == last_ends)
             if is_last or not rounds.result.rows.undecided:
@@ -136,9 +137,8 @@ def _with_database_names(text: str, topics: Sequence[str], source: Source) -> st
 class _Rounds:
     """`result` is the outcome of the rounds so far."""
 
-    def __init__(self, target: str, zone: str, suspects: Suspects) -> None:
+    def __init__(self, target: str, suspects: Suspects) -> None:
         self.result = TableResult(topic=target, copy=target, result="undecided")
-        self._zone = zone
         self._suspects = suspects
         self._plan: object = None  # Suspects of a round with other columns or keys are void.
 
@@ -161,7 +161,7 @@ class _Rounds:
             for row in digests.rows_of(Batch(values, versions)):
                 yield row._replace(key="total") if is_total else row
 
-        pairs = [view.paired(name, column, self._zone) for name, column in columns]
+        pairs = [view.paired(name, column) for name, column in columns]
         self._suspects.add_round(
             target,
             copy=rows_of([own for own, _ in pairs], view.offsets),
