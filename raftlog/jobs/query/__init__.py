@@ -31,6 +31,11 @@ view.py          a query of tables alone, which is one window
 lookups.py       gives a query the present rows of its tables and files
 live_table.py    reads a table's topic to its end, and again after a migration
 table_rows.py    applies records to the rows of a table
+stored_rows.py   keeps rows in DuckDB, and remembers which have changed
+touched_keys.py  computes the part of a view that those changes can touch
+key_proof.py     proves which keys those are
+known_syntax.py  the syntax that the proof accepts
+view_rows.py     finds the rows of a view that differ from those in the target
 file_versions.py notices that a file has changed
 output.py        the interface of the target and of the terminal
 target.py        writes the rows into a topic, with the offsets

@@ -11,9 +11,7 @@ from collections.abc import Mapping
 from contextlib import closing, suppress
 from functools import lru_cache
 
-import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from raftlog.client.errors import NotAuthorized
 from raftlog.jobs.fields.watch import places_of
@@ -39,7 +37,8 @@ from .output import without_values
 from .position import Facts, Position
 from .query import Query
 from .step_header import dropped_by_query
-from .table_rows import ROW_ID, ChangedRows, LatestRecords
+from .stored_rows import ROW_ID
+from .table_rows import ChangedRows, LatestRecords
 
 
 class LiveTable:
@@ -77,12 +76,12 @@ class LiveTable:
         self._losses.at_start(self.position, self.topic, self._scanner)
 
     @property
-    def rows(self) -> pa.Table:
+    def schema(self) -> pa.Schema:
         """The columns for the query. It gets those such as `_offset` only if it names them.
 
         Otherwise the star of a join would write them as fields, or take them for the stream's.
         """
-        table = self.content.table
+        stored = self.content.rows.schema
         hidden = [
             name
             for name in (*OF_RECORD, EVENT_US, UNAVAILABLE)
@@ -90,8 +89,9 @@ class LiveTable:
         ]
         # A query that still uses such a column must fail, or its totals would stop growing.
         hidden += filter(self._query.may_need_values, self.content.gone)
-        names = [name for name in table.column_names if name not in (ROW_ID, *hidden)]
-        return table.select(names or [PARTITION])  # DuckDB needs a column, even for a count.
+        names = [name for name in stored.names if name not in (ROW_ID, *hidden)]
+        # DuckDB needs a column, even for a count.
+        return pa.schema(map(stored.field, names or [PARTITION]))
 
     @property
     def awaited(self) -> str | None:
@@ -107,7 +107,7 @@ class LiveTable:
         """Return the fields that the query may name, unless a definition describes them."""
         if self.definition:
             return frozenset()
-        fields = pa.struct(each for each in self.rows.schema if each.name not in OF_RECORD)
+        fields = pa.struct(each for each in self.schema if each.name not in OF_RECORD)
         return self._query.needed_among(places_of(fields))
 
     def find_problem(self) -> str | None:
@@ -115,10 +115,10 @@ class LiveTable:
         # To remove a capture ends the table on purpose, so that is only a warning.
         if (known := self.definition) and known.difference and known.status != "removed":
             return f"{self.topic.name} differs from the table {known.name}: {known.difference}"
-        table = self.content.table
-        if not (count := len(table) - table[ERROR].null_count):
+        bad = self.content.bad_rows()
+        if not (count := len(bad)):
             return None
-        (row,) = table.select([PARTITION, OFFSET, ERROR]).drop_null()[:1].to_pylist()
+        (row,) = bad[:1].to_pylist()
         place = f"{self.topic.name}-{row[PARTITION]} at offset {row[OFFSET]}"
         self._warn_once(f"{place}: {row[ERROR]}")
         return (
@@ -146,18 +146,17 @@ class LiveTable:
         """Leave one row for each key. A capture sees to that itself."""
         if len(self.topic.offsets) == 1 or self.definition or self._query.has_word(PARTITION):
             return
-        if self.content.keep_newest(pc.invert(self._is_before(read_before))):
+        if self.content.keep_newest(f"not {self._is_before(read_before)}", self.topic.offsets):
             self._warn_once(
                 f"{self.topic.name}: a key is in more than one partition, so its record with the "
                 f"latest timestamp counts, unless the query names {PARTITION}. If it is deleted in "
                 f"only one, its old row returns after compaction. {SPLIT_KEY_ADVICE}"
             )
 
-    def _is_before(self, offsets: Mapping[int, int]) -> pa.ChunkedArray:
-        """Return for each row whether its record is before these offsets."""
-        table = self.content.table
-        limits = np.array([offsets.get(number, 0) for number in sorted(self.topic.offsets)])
-        return pc.less(table[OFFSET], limits[table[PARTITION].to_numpy()])
+    def _is_before(self, offsets: Mapping[int, int]) -> str:
+        """Return the condition that a row's record is before these offsets."""
+        limits = [int(offsets.get(number, 0)) for number in sorted(self.topic.offsets)]
+        return f"({OFFSET} < {limits}[{PARTITION} + 1])"
 
     def _reset(self) -> None:
         kind = ChangedRows if self._has_changes else LatestRecords
@@ -221,7 +220,7 @@ class LiveTable:
                 "migrations, and does not learn when a topic differs from its table"
             )
         declared = self._query.wanted_by_topic[self.topic.name].declaration.columns
-        names = set(content.table.column_names) - {*OF_RECORD, EVENT_US, UNAVAILABLE} - content.gone
+        names = set(content.rows.schema.names) - {*OF_RECORD, EVENT_US, UNAVAILABLE} - content.gone
         needed = (
             each for each in filter(self._query.may_need_values, names) if (each,) not in declared
         )
@@ -239,7 +238,9 @@ class LiveTable:
         except PossibleLoss as loss:
             self._events.gap(str(loss))  # The next start finds out what that means.
         if any(topic.offsets[n].start > kept.start for n, kept in self.topic.offsets.items()):
-            self.content.remove(self._is_before({n: at.start for n, at in topic.offsets.items()}))
+            self.content.rows.remove_where(
+                self._is_before({n: at.start for n, at in topic.offsets.items()})
+            )
             self.version += 1
         self.topic = topic
 
@@ -257,7 +258,7 @@ class LiveTable:
         return False
 
     def _check_size(self, bytes_max: int) -> None:
-        if self.content.table.nbytes > bytes_max:
+        if self.content.rows.size_bytes > bytes_max:
             raise Obstacle(
                 f"with the rows of {self.topic.name}, the tables need more than "
                 f"{size_text(self._options.memory_bytes)} of memory; {BEYOND_MEMORY}"

@@ -45,7 +45,9 @@ class Lookups:
         is_changed = versions != self._versions
         self._versions = versions
         for table in self.tables if is_changed else ():
-            self._query.use_table(table.topic.name, table.rows, table.content.usual_types)
+            self._query.use_table(
+                table.topic.name, table.content.rows, table.schema, table.content.usual_types
+            )
         is_changed |= self._query.refresh_files()
         problems = [self._query.file_problem, *(table.find_problem() for table in self.tables)]
         if any(problems) and not self.problems:
@@ -65,5 +67,5 @@ class Lookups:
         free_bytes = self._options.memory_bytes
         for table in self.tables:
             table.refresh(free_bytes)
-            free_bytes -= table.content.table.nbytes
+            free_bytes -= table.content.rows.size_bytes
         return next(filter(None, (table.awaited for table in self.tables)), None)

@@ -11,6 +11,7 @@ from raftlog.pipeline.problems import Problem
 from raftlog.tables.columns import HEADERS, KEY, TIMESTAMP, TOMBSTONE
 
 if TYPE_CHECKING:
+    import duckdb
     import pyarrow as pa
 
     from raftlog.tables.scan import Offsets, Topic
@@ -53,6 +54,7 @@ class Output:
     """
 
     is_view = False  # A view sets it before `start`.
+    staged_count = 0  # It grows while the rows of a view are read, encoded or sent.
     problems: Sequence[Problem] = ()
     time_problem: Problem | None = None  # Set if the last rows are in improbable windows.
     # The windows whose rows come from records after the position, as after a restore.
@@ -97,6 +99,16 @@ class Output:
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
         """Take all rows of a recalled window. Return the bytes that it keeps until `forget`."""
         raise NotImplementedError
+
+    def recall_view(self, database: duckdb.DuckDBPyConnection) -> None:
+        """Read the stored rows of a view, and keep them in this database."""
+
+    def replace_view(self, rows: pa.Table, scope: str | None) -> int:
+        """Take the rows of a view that meet `scope`, or else all. Return the bytes that it keeps.
+
+        Only a target gets a `scope`.
+        """
+        return self.replace(ALL_TIME, rows, {})
 
     def forget(self, start_ms: int) -> None:
         """Free the memory for a window."""

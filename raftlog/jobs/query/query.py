@@ -49,6 +49,8 @@ from .options import BEYOND_MEMORY, UTC, WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
 from .own_columns import SURPLUS, starred_positions, with_own_column, with_surplus
 from .plans import check_per_record, may_reorder, refuse_null_words
+from .stored_rows import StoredRows
+from .window_rows import numbered_names
 
 DECLARE_FIELD: Final = "\nIf no record has this field yet, declare it with --types."
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a
@@ -109,7 +111,9 @@ class Query:
         self._on_wait = on_wait
         self.is_bound = False  # It is False again when a table or a file has other columns.
         self.file_problem: str | None = None
-        self._table_rows: dict[str, pa.Table] = {}
+        self._table_rows: dict[str, pa.Table] = {}  # They are empty, and only tell the columns.
+        self._stored: dict[str, StoredRows] = {}
+        self.bind_count = 0  # After another `bind`, the same tables may give other rows.
         self._usual_types: dict[str, Mapping[Place, UsualType]] = {}
         self._tokens = [each for each in sql_text.tokens_of(options.text) if each.text != ";"]
         self._names = {token.name.lower() for token in self._tokens}
@@ -267,12 +271,41 @@ class Query:
                 "leave them out, and group or filter by a column of time"
             )
 
-    def use_table(self, name: str, rows: pa.Table, usual_types: Mapping[Place, UsualType]) -> None:
-        """Set the present rows of one of the `tables`."""
-        self.is_bound = self.is_bound and rows.schema == self._table_rows[name].schema
-        self._table_rows[name] = rows
+    @property
+    def database(self) -> duckdb.DuckDBPyConnection:
+        return self._database
+
+    @property
+    def text(self) -> str:
+        """The text that DuckDB runs, once the query is bound."""
+        return self._text
+
+    @property
+    def selected(self) -> pa.Schema:
+        """The columns of that text. `schema` lacks the surplus ones."""
+        return self._selected
+
+    def columns_of(self, table: str) -> list[str]:
+        return list(self._table_rows[table].column_names)
+
+    def use_table(
+        self,
+        name: str,
+        rows: StoredRows,
+        columns: pa.Schema,
+        usual_types: Mapping[Place, UsualType],
+    ) -> None:
+        """Set where the rows of one of the `tables` are, and the columns that the query sees."""
+        self.is_bound = self.is_bound and columns == self._table_rows[name].schema
+        self._table_rows[name] = empty_table(columns)
+        self._stored[name] = rows
         self._usual_types[name] = usual_types
-        self._database.register(name, rows)
+        if not self.is_bound:
+            self._register_stored(name)
+
+    def _register_stored(self, name: str) -> None:
+        text = self._stored[name].query_of(self.columns_of(name))
+        self._database.register(name, self._database.sql(text))
 
     def _load_files(self) -> None:
         with tempfile.TemporaryDirectory(dir=self._folder) as folder:
@@ -285,15 +318,7 @@ class Query:
 
     def _plans(self) -> dict[str, str]:
         """Return DuckDB's plans, in which only `topic` is an Arrow table."""
-        lookups = {name: rows for name, rows in self._table_rows.items() if name != self.topic}
-        for number, (name, rows) in enumerate(lookups.items()):
-            self._database.execute(f"drop table if exists raftlog_lookup_{number}")
-            self._database.from_arrow(rows[:1]).create(f"raftlog_lookup_{number}")
-            self._database.register(name, self._database.table(f"raftlog_lookup_{number}"))
-        plans = dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
-        for name, rows in lookups.items():
-            self._database.register(name, rows)
-        return plans
+        return dict(self._database.sql(f"explain (format json) {self._text}").fetchall())
 
     def _read_files(self, topics: Sequence[str], folder: Path) -> list[FileView]:
         """Copy each file into a table, and return the views that stand for them."""
@@ -349,6 +374,8 @@ class Query:
             # The limit keeps it from running. Without records, `1 // count(*)` would fail.
             kinds = map(with_json, result.limit(0).to_arrow_table().schema.types, result.types)
             names = distinct(map(sql_text.as_written, self._with_surplus(result.columns, columns)))
+            for name in self._stored:  # The steps above have put empty tables in their places.
+                self._register_stored(name)
             self.schema = pa.schema(zip(names, kinds, strict=True))
             self._check_names()
             self._warn_of_zone(columns)
@@ -361,6 +388,7 @@ class Query:
         self.schema = pa.schema(each for each in self._selected if SURPLUS not in each.name)
         self._columns = columns
         self.is_bound = True
+        self.bind_count += 1
 
     def _with_surplus(self, names: list[str], columns: pa.Schema) -> list[str]:
         """A row gets the key and the time of the stream, or in a view those of the first table."""
@@ -564,8 +592,6 @@ class Query:
 
     def run(self, records: pa.Table, earlier: Earlier = NO_EARLIER) -> Result:
         """Return the rows for these records, without the records at which the query fails."""
-        if self.is_view:  # It leaves no row out, so it raises RECORD_ERRORS.
-            return Result(self._rows_of(records), {})
         # Always try all records first. A divisor that was 0 in the last step may be more by now.
         with suppress(*RECORD_ERRORS):
             return Result(self._rows_of(records), {})
@@ -597,12 +623,26 @@ class Query:
                 place = records[PARTITION][0].as_py(), records[OFFSET][0].as_py()
                 yield place, f"the query fails: {_reason_of(error)}"
 
+    def view_rows(self, scope: str | None = None) -> pa.Table:
+        """Return a view's rows, or those that meet a condition on their `numbered_names`.
+
+        It leaves no failing row out, so it raises RECORD_ERRORS.
+        """
+        if scope is None:
+            return self._result_of(self._text)
+        numbered = dict(zip(self.schema.names, numbered_names(len(self.schema)), strict=True))
+        names = (numbered.get(name, f"surplus{n}") for n, name in enumerate(self._selected.names))
+        return self._result_of(f"from ({self._text}\n) result({', '.join(names)}) where {scope}")
+
     def _rows_of(self, records: pa.Table) -> pa.Table:
-        if not (len(records) or self.is_view):  # A total would have a row.
+        if not len(records):  # A total would have a row.
             return empty_table(self.schema)
+        self._database.register(self.topic, records)
+        return self._result_of(self._text + self._order_by)
+
+    def _result_of(self, text: str) -> pa.Table:
         try:
-            self._database.register(self.topic, records)
-            result = self._database.sql(self._text + self._order_by)
+            result = self._database.sql(text)
             rows = with_bignums_as_text(result).to_arrow_table()
         except RECORD_ERRORS:
             raise

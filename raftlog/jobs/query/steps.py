@@ -194,7 +194,8 @@ class ContinuousQuery:
         """Measure the work of a start, which may take long and moves no offset."""
         if self._done_s is not None or self._lookups is None or self._retries.failure:
             return 0
-        return self._redone_count + sum(table.read_count for table in self._lookups.tables)
+        read_count = sum(table.read_count for table in self._lookups.tables)
+        return self._redone_count + read_count + self._output.staged_count
 
     def _links(self, target: str) -> tuple[Link, ...]:
         """A stream's lookups have no offsets in the group."""
@@ -335,11 +336,14 @@ class ContinuousQuery:
                 self._check_fields_of_tables()
                 if self._options.until_end:
                     return
-                # The larger a window, the longer it takes. This leaves half of a core to others.
-                took_s = time.monotonic() - began_s
-                pause(max(PAUSE_S, min(took_s, STEP_S_MAX)), self._signals.polling)
+                self._pause_after(began_s)
                 self._wait_for_interval(began_s, lambda: count_of(self._unread(self._find())))
             self._signals.polling()
+
+    def _pause_after(self, began_s: float) -> None:
+        """Pause for longer after a slow step. This leaves half of a core to others."""
+        took_s = time.monotonic() - began_s
+        pause(max(PAUSE_S, min(took_s, STEP_S_MAX)), self._signals.polling)
 
     def _wait_for_interval(self, began_s: float, count_unread: Callable[[], int]) -> None:
         """Leave new records in the source until the next step is due, and report them as lag."""
@@ -375,7 +379,7 @@ class ContinuousQuery:
             self._check_fields_of_tables()
             if self._options.until_end:
                 return
-            pause(PAUSE_S, self._signals.polling)
+            self._pause_after(began_s)
             self._wait_for_interval(began_s, lookups.count_unread)
 
     def _check_fields_of_tables(self) -> None:

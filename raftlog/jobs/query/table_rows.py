@@ -1,13 +1,13 @@
 """Applies records to the rows of a table, as `--latest` and `--latest-rows` read them.
 
-The rows are in Arrow, with only the columns that the query may use. No types are stored: each start
+The rows are in DuckDB, with only the columns that the query may use. No types are stored: a start
 reads the whole topic, and so does a record that changes the type of such a column. So the types
 are those of an ordinary query. A stream can't read everything again, and needs `Widening` instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache, partial
 from typing import Final
 
@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.captured.definitions import Definition
 from raftlog.records.schemas.declared_types import Place
-from raftlog.tables.changes.arrow_rows import convert_rows, table_of
+from raftlog.tables.changes.arrow_rows import convert_rows, table_of, table_of_whole
 from raftlog.tables.changes.captured import by_field, columns_of
 from raftlog.tables.changes.change import (
     DELETE,
@@ -35,7 +35,7 @@ from raftlog.tables.changes.null_word_rows import clear_null_words
 from raftlog.tables.changes.open_decimals import NUMERIC_TEXT, too_narrow, widened
 from raftlog.tables.changes.parsing import ChangeParser, horizon_after, obstacle
 from raftlog.tables.client import TableClient
-from raftlog.tables.columns import ERROR, OFFSET, PARTITION, TIMESTAMP
+from raftlog.tables.columns import ERROR, KEY, OFFSET, PARTITION, TIMESTAMP
 from raftlog.tables.decoding import null_word_warner
 from raftlog.tables.formats.places import new_places
 from raftlog.tables.late_values import ReadAgain
@@ -46,11 +46,11 @@ from raftlog.tables.usual_types import UsualType
 
 from .options import Options
 from .query import Query
+from .stored_rows import ROW_ID, StoredRows
 
-ROW_ID: Final = "raftlog row"  # The column with the partition and the key.
 ALWAYS_KEPT: Final = (PARTITION, OFFSET, TIMESTAMP, ERROR, EVENT_US)
 VERSIONS: Final = pa.schema({ROW_ID: pa.binary(), TIMESTAMP: pa.timestamp("ms", "UTC")})
-PARTS_MAX: Final = 100  # DuckDB is slow with many small parts.
+WHOLE_ROWS_MIN: Final = 100  # Fewer events are faster one by one than as columns.
 
 
 class TableRows:
@@ -64,7 +64,9 @@ class TableRows:
         options: Options,
         warn: Callable[[str], None],
     ) -> None:
-        self.table = pa.table({})
+        # The id of a row consists of its partition and its key.
+        self.rows = StoredRows(query.database, f"table {query.tables.index(topic.name)}")
+        self._may_have_errors = False
         self.usual_types: Mapping[Place, UsualType] = {}
         self.deletes: list[pa.Table] = []  # The VERSIONS that `keep_newest` needs besides the rows.
         self.gone: set[str] = set()  # The columns that only earlier records have.
@@ -86,33 +88,44 @@ class TableRows:
     def _replace(self, removed: pa.Array, rows: pa.Table, ids: pa.Array) -> None:
         names = [name for name in rows.column_names if name in ALWAYS_KEPT or self._may_use(name)]
         rows = rows.select(names).append_column(ROW_ID, ids)
-        if len(self.table) and rows.schema != self.table.schema:
-            self.table = rows[:0]
-            raise ReadAgain
-        if len(self.table):
-            self.remove(pc.is_in(self.table[ROW_ID], removed, skip_nulls=True))
-            rows = pa.concat_tables([self.table, rows])
-        self.table = rows.combine_chunks() if rows[ROW_ID].num_chunks > PARTS_MAX else rows
+        if rows.schema != self.rows.schema:
+            had_rows = len(self.rows) > 0
+            self.rows.reset(rows.schema)
+            if had_rows:
+                raise ReadAgain
+        self.rows.remove(removed)
+        self.rows.add(rows)
+        self._may_have_errors |= rows[ERROR].null_count < len(rows)
 
-    def keep_newest(self, is_new: pa.ChunkedArray) -> int:
+    def bad_rows(self) -> pa.Table:
+        """Return the partition, offset and error of each row that lacks values."""
+        if not self._may_have_errors:
+            return pa.table({})
+        found = self.rows.select([PARTITION, OFFSET, ERROR], f"{ERROR} is not null")
+        self._may_have_errors = len(found) > 0
+        return found
+
+    def keep_newest(self, is_new: str, partitions: Collection[int]) -> int:
         """Remove each row whose key has a later record in another partition. Return their count.
 
         It compares only the keys of the new rows and of the `deletes`.
         """
-        rows = self.table.select(VERSIONS.names).cast(VERSIONS)
-        changed = pa.concat_tables([rows.filter(is_new), *self.deletes])
+        new = self.rows.select(VERSIONS.names, is_new).cast(VERSIONS)
+        changed = pa.concat_tables([new, *self.deletes])
+        if len(changed) * len(partitions) < len(self.rows):
+            keys = _keys_of(changed).combine_chunks()
+            ids = [pc.binary_join_element_wise(b"%d" % n, keys, b" ") for n in partitions]
+            rows = self.rows.find(VERSIONS.names, pa.concat_arrays(ids)).cast(VERSIONS)
+        else:
+            rows = self.rows.select(VERSIONS.names).cast(VERSIONS)
         rows = rows.filter(pc.is_in(_keys_of(rows), _keys_of(changed), skip_nulls=True))
         # Among equal times, a row wins over a delete, and each start chooses the same row.
         versions = pa.concat_tables([rows.sort_by([(ROW_ID, "descending")]), *self.deletes])
         versions = versions.sort_by([(TIMESTAMP, "descending")])
         newest = versions[ROW_ID].take(pc.index_in(_keys_of(rows), _keys_of(versions)))
         outdated = rows.filter(pc.not_equal(rows[ROW_ID], newest))
-        self.remove(pc.is_in(self.table[ROW_ID].cast(pa.binary()), outdated[ROW_ID]))
+        self.rows.remove(outdated[ROW_ID])
         return len(outdated)
-
-    def remove(self, is_removed: pa.ChunkedArray) -> None:
-        if pc.any(is_removed).as_py():
-            self.table = self.table.filter(pc.invert(is_removed.fill_null(False)))
 
 
 class LatestRecords(TableRows):
@@ -203,21 +216,39 @@ class ChangedRows(TableRows):
         self._upsert([], ())
 
     def apply(self, raw: pa.RecordBatch) -> None:
+        if len(raw) >= WHOLE_ROWS_MIN and self._applies_whole_rows(raw):
+            return
         changes = self._parser.parse(raw)
         self._horizon = horizon_after(self._horizon, changes, self._topic, self._warn)
         for change in changes:
             self._check(change)
         net = NetChanges(changes, horizon=self._horizon)
         for number in net.truncated:
-            self.remove(pc.equal(self.table[PARTITION], number))
+            self.rows.remove_where(f"{PARTITION} = {number}")
         if net.truncated_before != NO_HORIZON:
-            self.remove(pc.less(self.table[EVENT_US], net.truncated_before.time_us))
+            self.rows.remove_where(f"{EVENT_US} < {net.truncated_before.time_us}")
         self._upsert(list(net.rows.values()), [*net.deleted, *net.rows])
         deletes = [each for each in changes if each.op in (DELETE, TOMBSTONE) and each.key]
         ids = _ids((each.partition, each.key) for each in deletes)
         self.deletes.append(
             pa.table([ids, [each.timestamp_ms for each in deletes]], schema=VERSIONS)
         )
+
+    def _applies_whole_rows(self, raw: pa.RecordBatch) -> bool:
+        """Apply plain inserts and updates as columns. Return False if any event needs more care."""
+        whole = self._parser.parse_whole_rows(raw) if self._horizon == NO_HORIZON else None
+        if whole is None or not self._layout.fits(whole.form, Naming()):
+            return False
+        rows = table_of_whole(raw, whole, self._layout_for([]))
+        if rows is None:
+            return False
+        rows = rows.append_column(ERROR, pa.nulls(len(rows), pa.string()))
+        ids = pc.binary_join_element_wise(rows[PARTITION].cast(pa.string()), rows[KEY], " ")
+        distinct = ids.unique()
+        if len(distinct) < len(ids):
+            rows = rows[::-1].take(pc.index_in(distinct, ids[::-1]))
+        self._replace(distinct, rows, distinct)
+        return True
 
     def _check(self, change: Change) -> None:
         if problem := obstacle(change, partition_count=len(self._topic.offsets)):
@@ -267,7 +298,7 @@ class ChangedRows(TableRows):
         if not lacking:
             return changes
         ids = _ids((changes[n].partition, changes[n].key) for n in lacking)
-        earlier = self.table.filter(pc.is_in(self.table[ROW_ID], ids))
+        earlier = self.rows.find(self.rows.schema.names, ids).cast(self.rows.schema)
         rows = earlier.take(pc.index_in(ids, earlier[ROW_ID].combine_chunks())).to_pylist()
         for n, row in zip(lacking, rows, strict=True):
             changes[n] = completed(changes[n], {field: row.get(names[field]) for field in names})

@@ -4,21 +4,22 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import chain
 from typing import Final
 
+import duckdb
 import pyarrow as pa
 
 from raftlog.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
 from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Transient, Unreachable
 from raftlog.codes import Code
-from raftlog.ids import STEP_HEADER
+from raftlog.ids import STEP_HEADER, WINDOW_HEADER
 from raftlog.jobs.runtime.consent import Doubt, event_of
 from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, PossiblyTruncated
-from raftlog.jobs.runtime.writer import TransactionalWriter
+from raftlog.jobs.runtime.writer import TRANSACTION_S_MAX, TransactionalWriter
 from raftlog.pipeline.gaps import clear_gap, note_gap
 from raftlog.pipeline.positions import Retention
 from raftlog.pipeline.problems import Cause, Problem
@@ -39,18 +40,20 @@ from . import set_aside, target_topic
 from .continuation import change_text, layout_of, position_to_continue
 from .grid import Grid
 from .options import Options, group_of
-from .output import ALL_TIME, BadRecord, Firsts, Output
+from .output import BadRecord, Firsts, Output
 from .position import Position, of_other_sources, position_in
 from .retention import retention_problems
 from .row_records import RowRecords
 from .rows_ahead import RowsAhead
 from .step_header import Tail, rows_after, tail_of, windows_after
 from .target_topic import SIZE_LIMIT, TIME_TYPE
+from .view_rows import ViewRows
 from .window_index import WindowIndex
 from .window_rows import WindowRows
 from .windows import is_cut
 
 REFRESH_S: Final = 2.0  # The job notices this soon that its bad records were deleted.
+SENDING_S_MAX: Final = TRANSACTION_S_MAX * 2 / 3  # The rest is for a batch and the commit.
 AHEAD: Final = "that are newer than the offsets, as after a restore or a failover"
 ADVICE: Final[Mapping[int, str]] = {
     Code.MESSAGE_TOO_LARGE: "raise max.message.bytes of the topic",
@@ -121,6 +124,7 @@ class Target(Output):
             self._options.key, is_text=is_text, untyped=untyped, warn=self._events.warn
         )
         self._records: list[Record] = []
+        self._view_records: Iterator[pa.RecordBatch] = iter(())
         self._expiry_watch = ExpiryWatch(JOB_INTERVAL_S)
         configs = self._configs = self._ensure_target(source)
         session = self._client.session()
@@ -177,6 +181,7 @@ class Target(Output):
         self._compare_rows(source, continued, tail)
         self._set_aside.begin(position.facts.run)
         self.problems = self._set_aside.problems
+        self._committed = position
         return position
 
     # --- rows that do not match the offsets ---
@@ -319,16 +324,33 @@ class Target(Output):
     def recall(self, starts_ms: Collection[int]) -> dict[int, Firsts]:
         self._check_source(self._source)  # Its configs may have changed since the start.
         topic = target_topic.settled(self._client, self._name, self._events)
-        if self.is_view:
-            chunks = self._scanner.chunks(topic.offsets)
-            return self._windows.recall(starts_ms, ((ALL_TIME, raw) for raw, _ in chunks))
         self._index.cover(topic, min(starts_ms))
         return self._windows.recall(starts_ms, self._index.records(set(starts_ms)))
 
     def replace(self, start_ms: int, rows: pa.Table, firsts: Firsts) -> int:
-        encode = self._row_records.of_view if self.is_view else self._row_records.of_window
-        self._records += self._windows.changes(start_ms, rows, firsts, encode)
+        self._records += self._windows.changes(start_ms, rows, firsts, self._row_records.of_window)
         return self._windows.size_bytes(start_ms)
+
+    def recall_view(self, database: duckdb.DuckDBPyConnection) -> None:
+        topic = target_topic.settled(self._client, self._name, self._events)
+        self._view_rows = ViewRows(
+            database,
+            lambda rows: self._row_records.of_view(self._staged(rows)),
+            self._events.warn,
+            self._options.after_edit,
+        )
+        records = (self._staged(raw) for raw, _ in self._scanner.chunks(topic.offsets))
+        self._view_rows.recall(records, partition_count=len(topic.offsets))
+
+    def replace_view(self, rows: pa.Table, scope: str | None) -> int:
+        self._view_records = self._view_rows.changes(rows, scope)
+        return self._view_rows.size_bytes
+
+    def _staged(self, rows: pa.Table) -> pa.Table:
+        """Count rows as progress, so that a long step is not taken for a stuck one."""
+        self.staged_count += len(rows)
+        self._events.polling()
+        return rows
 
     def forget(self, start_ms: int) -> None:
         self._windows.forget(start_ms)
@@ -350,7 +372,10 @@ class Target(Output):
         if records:
             self._step += 1
         try:
-            self._write(records, bad, self._to_commit(position))
+            if self.is_view:
+                self._write_view(position)
+            else:
+                self._write(records, bad, self._to_commit(position))
         except Refused as error:
             if error.code == Code.MESSAGE_TOO_LARGE and self._follow_size_limit():
                 raise Transient(f"raised {SIZE_LIMIT} to follow {self._source}") from None
@@ -387,13 +412,52 @@ class Target(Output):
         with self._transactions.transaction() as produce:
             self._send(produce, self._name, rows, headers)
             self._send(produce, self._set_aside.topic, self._set_aside.records_of(bad), [])
-            # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
-            found = self._client.find(self._name) if rows else self._topic
-            if found.id != self._topic.id:
-                raise Unreachable(f"{self._name} was deleted")
-            if len(found.offsets) != len(self._topic.offsets):  # A start finds each key again.
-                raise Unreachable(f"{self._name} has new partitions")
-            self._transactions.send_offsets(position.commits(self._source))
+            self._send_position(position, has_rows=bool(rows))
+
+    def _write_view(self, position: Position) -> None:
+        """Write one transaction, or several if it would expire. Only the last moves the offsets."""
+        batch = next(self._view_records, None)
+        has_rows = batch is not None
+        self._step += has_rows
+        step = (STEP_HEADER, b"%d" % self._step)
+        headers = [(WINDOW_HEADER, b""), *self._row_records.headers, step]
+        while True:
+            deadline_s = time.monotonic() + SENDING_S_MAX
+            with self._transactions.transaction() as produce:
+                while batch is not None:
+                    self._send_batch(produce, self._staged(batch), headers)
+                    if (batch := next(self._view_records, None)) is not None:
+                        self._transactions.flush()
+                    if time.monotonic() >= deadline_s:
+                        break
+                if batch is None:
+                    self._committed = position
+                self._send_position(self._to_commit(self._committed), has_rows=has_rows)
+            if batch is None:
+                return
+            self._has_claimed = True
+            self._events.warn(
+                f"the rows take too long for one transaction, so {self._name} gets them in parts"
+            )
+
+    def _send_batch(
+        self, produce: Callable[..., object], batch: pa.RecordBatch, headers: Headers
+    ) -> None:
+        for key, value, partition in zip(*batch.to_pydict().values(), strict=True):
+            try:
+                produce(self._name, value, key, partition, headers=headers)
+            except BufferError:
+                self._transactions.flush()
+                produce(self._name, value, key, partition, headers=headers)
+
+    def _send_position(self, position: Position, *, has_rows: bool) -> None:
+        # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
+        found = self._client.find(self._name) if has_rows else self._topic
+        if found.id != self._topic.id:
+            raise Unreachable(f"{self._name} was deleted")
+        if len(found.offsets) != len(self._topic.offsets):  # A start finds each key again.
+            raise Unreachable(f"{self._name} has new partitions")
+        self._transactions.send_offsets(position.commits(self._source))
 
     def _send(
         self, produce: Callable[..., object], topic: str, records: list[Record], headers: Headers

@@ -1,4 +1,4 @@
-"""A query of tables alone. Each change computes its whole result again.
+"""A query of tables alone. A change computes the keys that it touches, or else all rows.
 
 A start reads the tables and the target, and writes the difference. So the offsets only show how far
 the view has come, and whether records were deleted before it has read them.
@@ -17,15 +17,15 @@ from raftlog.jobs.runtime.work import Obstacle
 from raftlog.pipeline import positions
 from raftlog.records.reading.reader import Events
 from raftlog.tables.changes.captured import has_whole_snapshot
-from raftlog.text.display import counted, size_text
+from raftlog.text.display import size_text
 
 from .lookups import Lookups
 from .losses import advice_for
 from .options import BEYOND_MEMORY, Options
-from .output import ALL_TIME, Output, without_values
+from .output import Output, without_values
 from .position import Position
 from .query import RECORD_ERRORS, Query
-from .window_rows import KEY_BYTES
+from .touched_keys import Part, TouchedKeys
 
 
 class View:
@@ -36,6 +36,7 @@ class View:
     ) -> None:
         self.problem: str | None = None  # Why the target is not the present result.
         self.awaited_table: str | None = None  # The empty table that delays the first result.
+        self.touched = TouchedKeys(query, options.key)
         self._query = query
         self._lookups = lookups
         self._output = output
@@ -101,10 +102,12 @@ class View:
         self.awaited_table = None
         try:
             if not self._query.is_bound:
-                self._query.bind(self._source.rows.schema)
+                self._query.bind(self._source.schema)
         except InvalidArgument as error:
             empty = [
-                each for each in self._lookups.tables if not (len(each.rows) or each.definition)
+                each
+                for each in self._lookups.tables
+                if not (len(each.content.rows) or each.definition)
             ]
             if not empty and self._position:
                 reason = str(error).partition("\n")[0]
@@ -134,8 +137,8 @@ class View:
         untyped = [
             name.lower()
             for table in self._lookups.tables
-            for name in table.rows.column_names
-            if not table.definition and 0 < len(table.rows) == table.rows[name].null_count
+            for name in table.schema.names
+            if not table.definition and table.content.rows.has_only_nulls(name)
         ]
         facts = self._output.prepare(
             self._source.topic, position, is_text=False, untyped=untyped
@@ -146,11 +149,15 @@ class View:
         # This tells a fenced instance that it was replaced, before it fences this one.
         if self._stored:
             self._output.commit(self._position, ())
-        self._output.recall([ALL_TIME])
+        self._output.recall_view(self._query.database)
 
     def _compute(self) -> None:
+        tables = {table.topic.name: table.content.rows for table in self._lookups.tables}
         try:
-            rows = self._query.run(self._source.rows).rows
+            if self._options.target:
+                part = self.touched.compute(tables)
+            else:  # The terminal shows all rows each time.
+                part = Part(self._query.view_rows())
         except RECORD_ERRORS as error:
             reason = f"the query fails: {error}".partition("\n")[0]
             self._events.warn(f"the view keeps its last rows, because {reason}")
@@ -161,10 +168,14 @@ class View:
             if self._options.until_end:
                 raise Obstacle(self.problem) from None
             return
-        if rows.nbytes + KEY_BYTES * len(rows) > self._options.memory_bytes:
-            raise Obstacle(
-                f"the result has {counted(len(rows), 'row')}, and needs more than "
-                f"{size_text(self._options.memory_bytes)} of memory; {BEYOND_MEMORY}"
-            )
+        self._check_size(part.rows.nbytes)
+        self._check_size(self._output.replace_view(part.rows, part.scope))
+        self.touched.note_written(tables)
         self.problem = None
-        self._output.replace(ALL_TIME, rows, {})
+
+    def _check_size(self, size_bytes: int) -> None:
+        if size_bytes > self._options.memory_bytes:
+            raise Obstacle(
+                f"the result needs more than {size_text(self._options.memory_bytes)} of memory; "
+                f"{BEYOND_MEMORY}"
+            )

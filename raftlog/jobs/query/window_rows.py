@@ -22,11 +22,11 @@ import pyarrow.compute as pc
 
 from raftlog.ids import WINDOW_HEADER
 from raftlog.jobs.runtime.work import Obstacle
-from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
+from raftlog.records.text.lines import ANY_PARTITION, Record
 from raftlog.tables.sql.engine import OFFLINE
 from raftlog.text.display import iso_time
 
-from .output import ALL_TIME, Firsts
+from .output import Firsts
 from .row_records import NULL_KEY
 from .windows import earliest
 
@@ -101,15 +101,8 @@ class WindowRows:
         added = pa.table([keys, [each.value for each in fresh]], schema=ENCODED)
         places[is_new] = len(old.encoded) + np.arange(len(added))
         encoded = pa.concat_tables([old.encoded, added]).take(places)
-        if len(pc.unique(encoded["key"])) < len(rows):
-            result = "the view" if start_ms == ALL_TIME else f"the window {iso_time(start_ms)}"
-            ((key, _),) = Counter(encoded["key"].to_pylist()).most_common(1)
-            if key != NULL_KEY:  # The error goes into the status, which must not quote a record.
-                self._warn(f"two rows have the same key {key.decode(errors='replace')!r:.200}")
-            raise Obstacle(
-                f"two rows of {result} have the same key; "
-                f"name the columns that tell its rows apart with --key{self._after_edit}"
-            )
+        result = f"the window {iso_time(start_ms)}"
+        refuse_duplicate_keys(encoded["key"], result, self._warn, self._after_edit)
         self._windows[start_ms] = _Written(encoded, rows, dict(firsts), old.partitions)
 
         gone = [Record(key, None, [], ANY_PARTITION, 0, b"") for key in replaced.keys() - keys]
@@ -124,7 +117,7 @@ class WindowRows:
         records = [
             each._replace(
                 headers=[(WINDOW_HEADER, b"")],
-                timestamp_ms=NOW if start_ms == ALL_TIME else max(start_ms, 1),
+                timestamp_ms=max(start_ms, 1),
                 partition=old.partitions.get(each.key or b"", ANY_PARTITION),
             )
             for each in (*gone, *changed)
@@ -135,22 +128,9 @@ class WindowRows:
         return records
 
     def _places_in(self, old: pa.Table | None, new: pa.Table) -> np.ndarray:
-        """Return the index of an equal old row for each new row, or -1 if it must be encoded."""
-        places = np.full(len(new), -1)
-        if old is None or old.schema != new.schema or min(len(old), len(new)) < COMPARED_ROWS_MIN:
-            return places
-        names = [f"c{number}" for number in range(new.num_columns)]
-        is_equal = " and ".join(f"a.{name} is not distinct from b.{name}" for name in names)
-        with self._database.cursor() as cursor:
-            cursor.execute("set enable_progress_bar = false")
-            for alias, rows in (("a", old), ("b", new)):
-                numbered = pa.table([*rows.columns, np.arange(len(rows))], [*names, "place"])
-                cursor.register(alias, numbered)
-            pairs = cursor.sql(
-                f"select a.place a, b.place b from a join b on {is_equal}"
-            ).fetchnumpy()
-        places[pairs["b"]] = pairs["a"]
-        return places
+        if old is None or old.schema != new.schema or len(new) < COMPARED_ROWS_MIN:
+            return np.full(len(new), -1)
+        return places_in(self._database, old, new)
 
     @cached_property
     def _database(self) -> duckdb.DuckDBPyConnection:
@@ -163,3 +143,38 @@ class WindowRows:
 
     def forget(self, start_ms: int) -> None:
         del self._windows[start_ms]
+
+
+def numbered_names(count: int) -> list[str]:
+    return [f"c{number}" for number in range(count)]
+
+
+def places_in(database: duckdb.DuckDBPyConnection, old: pa.Table, new: pa.Table) -> np.ndarray:
+    """Return the index of an equal old row for each new row, or -1 if it must be encoded."""
+    places = np.full(len(new), -1)
+    if min(len(old), len(new)) < COMPARED_ROWS_MIN:
+        return places
+    names = numbered_names(new.num_columns)
+    is_equal = " and ".join(f"a.{name} is not distinct from b.{name}" for name in names)
+    with database.cursor() as cursor:
+        cursor.execute("set enable_progress_bar = false")
+        for alias, rows in (("a", old), ("b", new)):
+            numbered = pa.table([*rows.columns, np.arange(len(rows))], [*names, "place"])
+            cursor.register(alias, numbered)
+        pairs = cursor.sql(f"select a.place a, b.place b from a join b on {is_equal}").fetchnumpy()
+    places[pairs["b"]] = pairs["a"]
+    return places
+
+
+def refuse_duplicate_keys(
+    keys: pa.ChunkedArray, result: str, warn: Callable[[str], None], after_edit: str
+) -> None:
+    if len(pc.unique(keys)) == len(keys):
+        return
+    ((key, _),) = Counter(keys.to_pylist()).most_common(1)
+    if key != NULL_KEY:  # The error goes into the status, which must not quote a record.
+        warn(f"two rows have the same key {key.decode(errors='replace')!r:.200}")
+    raise Obstacle(
+        f"two rows of {result} have the same key; "
+        f"name the columns that tell its rows apart with --key{after_edit}"
+    )

@@ -14,6 +14,7 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyarrow import types
 
 from raftlog.records.formats.problems import Mismatch
@@ -32,6 +33,7 @@ from .change import Change
 from .encodings import UNREADABLE, Convert, declared_conversion, list_in_text, text_of
 from .layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from .open_decimals import NUMERIC_TEXT, numeric_text, scale_of
+from .whole_rows import WholeRows
 
 MICROSECOND_CHARS: Final = len("2026-01-31T12:00:00.123456Z")
 OWN_COLUMNS: Final = pa.schema(
@@ -183,6 +185,46 @@ def table_of(changes: Sequence[Change], layout: ChangeLayout) -> pa.Table:
     for field, values in zip(OWN_COLUMNS, own, strict=True):
         columns[field.name] = pa.array(values, field.type)
     return pa.table(columns)
+
+
+def table_of_whole(raw: pa.RecordBatch, whole: WholeRows, layout: ChangeLayout) -> pa.Table | None:
+    """Return what `table_of` would for these records, or None if a value does not fit."""
+    nulls = [None] * len(raw)
+    try:
+        columns = {
+            each.name: _array_of(whole.columns.get(each.field, nulls), each.arrow_kind)
+            for each in layout.columns
+        }
+    except UNREADABLE:
+        return None
+    times_ms = raw["timestamp_ms"].to_numpy()
+    own = [
+        raw["partition"],
+        raw["offset"],
+        pa.array(times_ms * 1000, mask=times_ms == NO_TIME),
+        raw["key"],
+        pa.nulls(len(raw)),
+        pa.array(whole.times_us, pa.int64()),
+    ]
+    for field, values in zip(OWN_COLUMNS, own, strict=True):
+        columns[field.name] = values.cast(field.type)
+    return pa.table(columns)
+
+
+def _array_of(values: list[Any], kind: str) -> pa.Array:
+    """Convert a column. Arrow does it alone where that gives the same values."""
+    wanted = arrow_type(kind)
+    convert = converter(kind)
+    classes = set(map(type, values)) - {type(None)}
+    if (convert, classes) in ((_integer_of, {int}), (text_of, {str}), (_boolean_of, {bool})):
+        return pa.array(values, wanted)
+    if types.is_decimal(wanted) and classes == {str}:
+        texts = pa.array(values, pa.string())
+        whole = wanted.precision - wanted.scale
+        plain = rf"^-?[0-9]{{0,{whole}}}(\.[0-9]{{0,{wanted.scale}}})?$"
+        if not pc.match_substring_regex(texts, plain).false_count:
+            return texts.cast(wanted)
+    return pa.array([None if each is None else convert(each) for each in values], wanted)
 
 
 def changes_of(

@@ -1,0 +1,122 @@
+"""Computes the part of a view that the changed rows of its tables can touch."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import duckdb
+import pyarrow as pa
+
+from raftlog.tables.columns import KEY
+from raftlog.tables.sql.text import as_written, quoted_string
+
+from .key_proof import Proof, changes_name, prove
+from .known_syntax import Unproven
+from .query import Query
+from .stored_rows import StoredRows
+from .window_rows import numbered_names
+
+KEYS_MAX: Final = 10_000  # With more, the condition takes longer to plan than it saves.
+# Values of these types are equal only if their strings are. That is false for 0.0 and -0.0.
+EXACT_TYPES: Final = re.compile(
+    r"U?(TINYINT|SMALLINT|INTEGER|BIGINT)|DECIMAL\(.*\)|VARCHAR|BLOB|BOOLEAN|UUID|DATE"
+    r"|TIMESTAMP( WITH TIME ZONE)?"
+)
+
+
+class Part(NamedTuple):
+    """The rows of the result that meet a condition. Without one, they are the whole result."""
+
+    rows: pa.Table
+    scope: str | None = None  # It calls the columns by their `numbered_names`.
+
+
+class TouchedKeys:
+    """Call `compute`, and `note_written` once the output has taken its rows."""
+
+    def __init__(self, query: Query, key: Sequence[str]) -> None:
+        self.method: str | None = None  # How the view is computed, in words.
+        self._query = query
+        self._key = [name.lower() for name in key or [KEY]]
+        self._proof = Proof([], {})
+        self._proven_binding = 0
+        self._written_binding = 0
+
+    def compute(self, tables: Mapping[str, StoredRows]) -> Part:
+        """Return all rows that may differ from the written ones. Raises like `Query.view_rows`."""
+        query = self._query
+        if self._proven_binding != query.bind_count:
+            self._proven_binding = query.bind_count
+            self._prove()
+        if self._proof.queries and self._written_binding == query.bind_count:
+            # A key's expression may fail at a row that the query leaves out. The whole one decides.
+            with suppress(duckdb.Error):
+                if scope := self._scope(tables):
+                    return Part(query.view_rows(scope), scope)
+        return Part(query.view_rows())
+
+    def note_written(self, tables: Mapping[str, StoredRows]) -> None:
+        """Forget the changes. Until then they add up, so that a failed step loses none."""
+        self._written_binding = self._query.bind_count
+        for rows in tables.values():
+            rows.track_changes()
+
+    def _prove(self) -> None:
+        query = self._query
+        self._proof = Proof([], {})
+        try:
+            self._proof = prove(query.database, query.text, self._exact_key(), query.tables)
+        except Unproven as reason:
+            self.method = f"all rows, because {reason}"
+        except duckdb.Error:
+            self.method = "all rows, because a part of its FROM depends on another"
+        else:
+            self.method = "only the touched keys"
+            if others := [name for name in query.tables if name not in self._proof.queries]:
+                self.method += f", but all rows after a change of {' or '.join(others)}"
+
+    def _exact_key(self) -> list[str]:
+        """Return the columns of the key that a condition can select exactly."""
+        result = self._query.database.sql(self._query.text)
+        names = [as_written(name).lower() for name in result.columns]
+        final = [name.lower() for name in self._query.selected.names]
+        key = [name for name in self._key if name in names and final[names.index(name)] == name]
+        exact = [
+            each for each in key if EXACT_TYPES.fullmatch(str(result.types[names.index(each)]))
+        ]
+        if key and not exact:
+            raise Unproven(f"of the type of its key {key[0]}")
+        return exact
+
+    def _scope(self, tables: Mapping[str, StoredRows]) -> str | None:
+        query = self._query
+        selects: list[str] = []
+        for name, rows in tables.items():
+            if rows.changes is None or (rows.changes and name not in self._proof.queries):
+                return None
+            if rows.changes:
+                changes = pa.concat_tables(rows.changes).select(query.columns_of(name))
+                query.database.register(changes_name(name), changes)
+                selects += self._proof.queries[name]
+        if not selects:
+            return "false"
+        text = f"select distinct * from ({' union all '.join(selects)}) limit {KEYS_MAX + 1}"
+        keys = query.database.execute(text).fetchall()
+        if len(keys) > KEYS_MAX:
+            return None
+        names = [name.lower() for name in query.schema.names]
+        numbered = numbered_names(len(names))
+        return " and ".join(
+            _is_among(numbered[names.index(name)], {key[index] for key in keys})
+            for index, name in enumerate(self._proof.columns)
+        )
+
+
+def _is_among(column: str, values: Collection[str | None]) -> str:
+    """Return a condition with constants, which DuckDB pushes through groups and joins."""
+    texts = [quoted_string(each) for each in values if each is not None]
+    condition = f"{column} in ({', '.join(texts)})" if texts else "false"
+    return f"({condition} or {column} is null)" if None in values else condition
