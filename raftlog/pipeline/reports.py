@@ -151,6 +151,7 @@ class JobStatus:
     problems: tuple[Problem, ...] = ()
     last_error_ms: int | None = None
     run: Run = field(default=Run(), repr=False, compare=False, metadata={"is_internal": True})
+    computes: str | None = None  # What a view computes after a change, in words.
 
 
 def with_variable_names(job: JobStatus, text: str) -> str:

@@ -24,7 +24,7 @@ disk.py measures a durable cluster on an imitated device.
 queues.py measures `raftlog.work` beside NATS JetStream, Celery and FastStream.
 
 postgres.py measures `raftlog capture` and its sinks, with postgres_setup.py and postgres_copies.py.
-postgres_view.py measures a view of a captured table.
+postgres_view.py measures a view of a captured table, and postgres_changes.py one change in it.
 
 continuous.py measures `raftlog sql --into` beside continuous_quix.py, with continuous_setup.py.
 """

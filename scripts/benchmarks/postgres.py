@@ -28,6 +28,7 @@ from benchmarks.archive import positive, print_markdown
 from benchmarks.client import SAMPLE_TIMEOUT_S
 from benchmarks.cluster import print_measures
 from benchmarks.measures import Measure
+from benchmarks.postgres_changes import one_change
 from benchmarks.postgres_copies import whole_database
 from benchmarks.postgres_setup import DATABASE, Program, Shop
 from benchmarks.postgres_view import beside_refresh
@@ -157,6 +158,10 @@ def view(plan: Plan) -> Iterator[Measure]:
     return beside_refresh(plan.shop, runs=plan.runs, row_count=10 * plan.row_count)
 
 
+def view_change(plan: Plan) -> Iterator[Measure]:
+    return one_change(plan.shop, runs=plan.runs, row_count=plan.row_count)
+
+
 def beside_debezium(plan: Plan) -> Iterator[Measure]:
     shop = plan.shop
     try:
@@ -191,6 +196,7 @@ PARTS: Final[Mapping[str, Callable[[Plan], Iterator[Measure]]]] = {
     "copy-delta": partial(copies, form="delta"),
     "copy-iceberg": partial(copies, form="iceberg"),
     "view": view,
+    "view-change": view_change,
     "debezium": beside_debezium,
     "large": large,
 }

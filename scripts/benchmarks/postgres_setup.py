@@ -123,12 +123,17 @@ class Shop:
         return running(command, self.directory / f"{name}.log")
 
     @contextmanager
-    def capture(self, prefix: str = DATABASE) -> Iterator[tuple[Program, float]]:
+    def capture(
+        self, prefix: str = DATABASE, more_tables: Sequence[str] = ()
+    ) -> Iterator[tuple[Program, float]]:
         """Yield a capture after its snapshot, and the CPU time for the rows of `orders`."""
-        arguments = ("capture", self.url, "orders", "marks", "--prefix", prefix, "-b", self.servers)
+        tables = ("orders", "marks", *more_tables)
+        arguments = ("capture", self.url, *tables, "--prefix", prefix, "-b", self.servers)
         with self.running(prefix, raftlog_command(*arguments)) as program:
             program.run_until(lambda: "orders: copying" in program.output())
-            used_s = program.run_until(lambda: program.output().count("following its") == 2)
+            used_s = program.run_until(
+                lambda: program.output().count("following its") == len(tables)
+            )
             yield program, used_s
 
     @contextmanager

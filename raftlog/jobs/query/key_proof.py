@@ -181,9 +181,8 @@ class _Select:
         for index, source in enumerate(self.sources):
             pairs = list(_equal_pairs(source.join.get("condition")))
             for name in source.join.get("using_columns", ()):
-                pairs.append(
-                    (self._trees.expression(quoted_name(name)), self._column(source, name))
-                )
+                left = self._trees.expression(quoted_name(name))
+                pairs.append((left, self._column(source, name)))
             yield from self._equalities_of(pairs, [index] if source.is_optional else required)
 
     def _equalities_of(

@@ -49,8 +49,7 @@ from .options import BEYOND_MEMORY, UTC, WINDOW_START, Options, errors_topic_of
 from .output import WRITTEN_COLUMNS, Reasons
 from .own_columns import SURPLUS, starred_positions, with_own_column, with_surplus
 from .plans import check_per_record, may_reorder, refuse_null_words
-from .stored_rows import StoredRows
-from .window_rows import numbered_names
+from .stored_rows import StoredRows, numbered_names
 
 DECLARE_FIELD: Final = "\nIf no record has this field yet, declare it with --types."
 # Once the query is bound, only a record causes these errors, as with an unknown time zone or a

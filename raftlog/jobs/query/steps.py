@@ -186,6 +186,7 @@ class ContinuousQuery:
             links=self._links(target) if target else (),
             notes=(f"it waits for the first record of {awaited}",) if awaited else (),
             busy_sources=tuple(self._query.tables) if awaited else (),
+            computes=self._view.touched.method if self._view else None,
             staged_count=self._prepared_count(),
             uncounted_sources=(source,) if self._lag is None else (),
         )

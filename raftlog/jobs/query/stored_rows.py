@@ -126,7 +126,12 @@ class StoredRows:
         with machine_errors():
             if given is not None:
                 self._database.register("raftlog_given", given)
-            return self._database.execute(text).to_arrow_table()
+            result = self._database.sql(text)
+            return pa.table({}) if result is None else result.to_arrow_table()
+
+
+def numbered_names(count: int) -> list[str]:
+    return [f"c{number}" for number in range(count)]
 
 
 @contextmanager

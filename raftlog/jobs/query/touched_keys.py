@@ -16,8 +16,7 @@ from raftlog.tables.sql.text import as_written, quoted_string
 from .key_proof import Proof, changes_name, prove
 from .known_syntax import Unproven
 from .query import Query
-from .stored_rows import StoredRows
-from .window_rows import numbered_names
+from .stored_rows import StoredRows, numbered_names
 
 KEYS_MAX: Final = 10_000  # With more, the condition takes longer to plan than it saves.
 # Values of these types are equal only if their strings are. That is false for 0.0 and -0.0.

@@ -17,8 +17,8 @@ import pyarrow.compute as pc
 
 from raftlog.records.text.lines import ANY_PARTITION, Record
 
-from .stored_rows import BATCH_ROWS, ROW_ID, StoredRows, machine_errors
-from .window_rows import numbered_names, places_in, refuse_duplicate_keys
+from .stored_rows import BATCH_ROWS, ROW_ID, StoredRows, machine_errors, numbered_names
+from .window_rows import places_in, refuse_duplicate_keys
 
 DIGEST_BYTES: Final = 12  # DuckDB keeps up to 12 bytes without a pointer.
 WRITTEN: Final = pa.schema({ROW_ID: pa.binary(), "digest": pa.binary()})

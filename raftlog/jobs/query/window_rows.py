@@ -28,6 +28,7 @@ from raftlog.text.display import iso_time
 
 from .output import Firsts
 from .row_records import NULL_KEY
+from .stored_rows import numbered_names
 from .windows import earliest
 
 FIRST: Final = re.compile(rb"(\d{1,9}):(\d{1,19})")
@@ -143,10 +144,6 @@ class WindowRows:
 
     def forget(self, start_ms: int) -> None:
         del self._windows[start_ms]
-
-
-def numbered_names(count: int) -> list[str]:
-    return [f"c{number}" for number in range(count)]
 
 
 def places_in(database: duckdb.DuckDBPyConnection, old: pa.Table, new: pa.Table) -> np.ndarray:

@@ -103,6 +103,7 @@ class Health:
         return WorkReport(
             problems=last.problems,
             notes=last.notes,
+            computes=last.computes,
             ended_sources=last.ended_sources,
             uncounted_sources=last.uncounted_sources,
         )

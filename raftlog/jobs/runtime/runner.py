@@ -422,6 +422,7 @@ class Reporter:
             target=self._redact.target(self._task.destination) if self._task.destination else None,
             origin=self._task.origin and self._public(self._task.origin),
             query=self._task.query and self._redact.query(self._task.query),
+            computes=report.computes and self._public(report.computes),
             links=worker.health.links,
             last_error_ms=None
             if failed_s is None

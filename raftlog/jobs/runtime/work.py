@@ -77,6 +77,7 @@ class WorkReport:
     # a POSSIBLE_LOSS is the source that has stopped, if the others continue.
     problems: tuple[Problem, ...] = ()
     notes: tuple[str, ...] = ()  # What is worth knowing, but needs no action.
+    computes: str | None = None  # What a view computes after a change.
     links: tuple[Link, ...] = ()  # Also those of parts that have stopped.
     staged_count: int = 0  # It grows with the work for one large commit, such as staged records.
     staging_sources: tuple[str, ...] | None = None  # The sources of that commit. None means all.
