@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
 import duckdb
 import pyarrow as pa
@@ -68,7 +68,7 @@ class StoredRows:
         self, names: Sequence[str], condition: str = "true", *, limit: int | None = None
     ) -> pa.Table:
         ending = "" if limit is None else f" limit {limit}"
-        return self._run(f"{self.query_of(names)} where {condition}{ending}")
+        return self._fetch(f"{self.query_of(names)} where {condition}{ending}")
 
     def query_of(self, names: Sequence[str]) -> str:
         return f"select {', '.join(map(quoted_name, names))} from {self.name}"
@@ -76,7 +76,7 @@ class StoredRows:
     def find(self, names: Sequence[str], ids: pa.Array) -> pa.Table:
         """Return these columns of the rows with these ids, in any order."""
         text = f"{self.query_of(names)} semi join raftlog_given on {HAS_GIVEN_ID}"
-        return self._run(text, self._table_of(ids))
+        return self._fetch(text, self._table_of(ids))
 
     def has_only_nulls(self, name: str) -> bool:
         condition = f"{quoted_name(name)} is not null"
@@ -95,7 +95,7 @@ class StoredRows:
     def _delete(self, clause: str, given: pa.Table | None = None) -> None:
         if not self._count:
             return
-        rows = self._run(f"delete from {self.name} {clause} returning * exclude ({HASH})", given)
+        rows = self._fetch(f"delete from {self.name} {clause} returning * exclude ({HASH})", given)
         if not len(rows):
             return
         self._count -= len(rows)
@@ -122,12 +122,15 @@ class StoredRows:
         except (pa.ArrowException, ValueError):  # DuckDB does not return each type as it got it.
             self.changes = None
 
-    def _run(self, text: str, given: pa.Table | None = None) -> pa.Table:
+    def _run(self, text: str, given: pa.Table | None = None) -> Any:
         with machine_errors():
             if given is not None:
                 self._database.register("raftlog_given", given)
-            result = self._database.sql(text)
-            return pa.table({}) if result is None else result.to_arrow_table()
+            return self._database.sql(text)
+
+    def _fetch(self, text: str, given: pa.Table | None = None) -> pa.Table:
+        with machine_errors():
+            return self._run(text, given).to_arrow_table()
 
 
 def numbered_names(count: int) -> list[str]:

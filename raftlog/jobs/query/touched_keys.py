@@ -66,6 +66,9 @@ class TouchedKeys:
     def _prove(self) -> None:
         query = self._query
         self._proof = Proof([], {})
+        if query.uses_clock:
+            self.method = "all rows, because it uses the clock"
+            return
         try:
             self._proof = prove(query.database, query.text, self._exact_key(), query.tables)
         except Unproven as reason:

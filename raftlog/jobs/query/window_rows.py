@@ -37,6 +37,10 @@ COMPARED_ROWS_MIN: Final = 250  # To encode fewer rows is faster than to compare
 ENCODED: Final = pa.schema({"key": pa.large_binary(), "value": pa.large_binary()})
 
 
+class DuplicateKey(Obstacle):
+    """Two rows have the same key. No row was taken as written."""
+
+
 @dataclass
 class _Written:
     encoded: pa.Table = field(default_factory=ENCODED.empty_table)
@@ -171,7 +175,7 @@ def refuse_duplicate_keys(
     ((key, _),) = Counter(keys.to_pylist()).most_common(1)
     if key != NULL_KEY:  # The error goes into the status, which must not quote a record.
         warn(f"two rows have the same key {key.decode(errors='replace')!r:.200}")
-    raise Obstacle(
+    raise DuplicateKey(
         f"two rows of {result} have the same key; "
         f"name the columns that tell its rows apart with --key{after_edit}"
     )

@@ -161,6 +161,7 @@ def test_a_change_on_either_side_computes_only_its_rows(text: str) -> None:
     "text",
     [
         "select id, random() r from a",
+        "select id, current_date d from a",
         "select distinct on (x) id from a",
         "select id, count(*) n from a group by rollup (id)",
         "select max(id) id from a group by x",

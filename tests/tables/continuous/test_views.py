@@ -14,6 +14,7 @@ import pyarrow as pa
 import pytest
 
 from raftlog import Record
+from raftlog.jobs.query import target, view_rows
 from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import Query
 from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
@@ -483,3 +484,15 @@ def test_a_large_value_outlasts_an_update_without_it(pipeline: Pipeline) -> None
         pipeline.send(row(1, n=2, body=PLACEHOLDER), row(2, n=3, body=PLACEHOLDER))
         view.expect((2, "long"), (3, None))
         view.expect_problem("left out body")
+
+
+def test_a_result_that_outlasts_a_transaction_arrives_in_parts(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(target, "SENDING_S_MAX", 0)
+    monkeypatch.setattr(view_rows, "BATCH_ROWS", 1)
+    pipeline.create(1).send(*(row(who, who=who, n=1) for who in "abc"))
+    with running(pipeline, TOTALS, latest=(pipeline.source,), key=("who",)) as run:
+        run.expect(("a", 1), ("b", 1), ("c", 1))
+        assert run.reports[-1].computes == "only the touched keys"
+    assert [each.offset() for each in pipeline.read()] == [0, 2, 4]  # Markers are between them.
