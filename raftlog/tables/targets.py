@@ -120,6 +120,8 @@ class Target:
             return list(batch[column].to_pylist())
         if self.is_bare and batch[column].type == pa.string():  # Most keys. This is much faster.
             return list(batch[column].view(pa.binary()).to_pylist())
+        if self.is_bare and self.type == UNKNOWN and types.is_integer(batch[column].type):
+            return list(batch[column].cast(pa.string()).view(pa.binary()).to_pylist())
         wanted = pa.struct({column: self.type})
         rows = json_rows(batch.select([column]), wanted, is_avro=self.is_avro)
         values = [row[column] for row in rows]

@@ -164,6 +164,19 @@ class Rows:
             record for batch in steps for record in self._records_of(batch, keys, values, warn_once)
         )
 
+    def keys_and_values(self) -> tuple[list[bytes | None], list[bytes | None]]:
+        """Return only these parts of the `records`, which is faster. Raises ClientError.
+
+        The rows must have no raw keys, raw values or tombstones.
+        """
+        self._check_types(has_extensions=False)
+        keys: list[bytes | None] = []
+        values: list[bytes | None] = []
+        for batch in self.stream:
+            keys += self._keys(batch, Target()).rows
+            values += Target().values(batch, self.stream.schema).rows
+        return keys, values
+
     def _records_of(
         self,
         batch: pa.RecordBatch,

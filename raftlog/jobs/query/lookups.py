@@ -45,6 +45,7 @@ class Lookups:
         is_changed = versions != self._versions
         self._versions = versions
         for table in self.tables if is_changed else ():
+            self._query.use_meanings(table.topic.name, table.content.meanings)
             self._query.use_table(
                 table.topic.name, table.content.rows, table.schema, table.content.usual_types
             )

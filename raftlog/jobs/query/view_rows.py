@@ -15,8 +15,9 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from raftlog.records.text.lines import ANY_PARTITION, Record
+from raftlog.records.text.lines import ANY_PARTITION
 
+from .row_records import KeysAndValues
 from .stored_rows import BATCH_ROWS, ROW_ID, StoredRows, machine_errors, numbered_names
 from .window_rows import places_in, refuse_duplicate_keys
 
@@ -32,7 +33,7 @@ class ViewRows:
     def __init__(
         self,
         database: duckdb.DuckDBPyConnection,
-        encode: Callable[[pa.Table], list[Record]],
+        encode: Callable[[pa.Table], KeysAndValues],
         warn: Callable[[str], None],
         after_edit: str = "",
     ) -> None:
@@ -79,6 +80,8 @@ class ViewRows:
             keys += self._written.find([ROW_ID], added)[ROW_ID].cast(pa.binary()).chunks
         all_keys = pa.chunked_array(keys, pa.binary())
         refuse_duplicate_keys(all_keys, "the view", self._warn, self._after_edit)
+        if len(rows) > BATCH_ROWS:  # DuckDB can't reuse the memory that Arrow has freed.
+            pa.default_memory_pool().release_unused()
 
         is_replaced = np.ones(len(old), bool)
         is_replaced[kept] = False
@@ -106,9 +109,7 @@ class ViewRows:
 
     def _encoded(self, rows: pa.Table) -> Iterator[pa.RecordBatch]:
         for start in range(0, len(rows), BATCH_ROWS):
-            records = self._encode(rows[start : start + BATCH_ROWS])
-            keys = [each.key for each in records]
-            values = [each.value for each in records]
+            keys, values = self._encode(rows[start : start + BATCH_ROWS])
             yield pa.record_batch([keys, _digests(values), values], schema=ENCODED)
 
     def _store(self, rows: pa.Table, encoded: pa.Table, *, replaced: pa.ChunkedArray) -> None:

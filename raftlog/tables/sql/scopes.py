@@ -9,8 +9,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.records.schemas.declared_types import Place
 
+from ..query_uses import Node
 from ..usual_types import UsualType
-from .uses import Node
 
 # The usual types within a value, by their places in lower case. A place has several of them if its
 # values come from several fields, as in a UNION.
@@ -68,6 +68,12 @@ class Scope(NamedTuple):
                     raise Untraceable(outer)
                 break
         return self.find(rest) if rest and first in ("main", "temp") else {}
+
+    def resolve(self, names: list[str]) -> Usual:
+        """Like `find`, but first add the table to a name that needs it."""
+        if column := self.ambiguous(names[0]):
+            names.insert(0, column.table)
+        return self.find(names)
 
     def ambiguous(self, name: str) -> Column | None:
         """Return the column that a name is sure to mean, if the name needs its table."""

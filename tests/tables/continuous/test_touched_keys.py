@@ -50,7 +50,7 @@ class Bench:
         for batch in self.written.changes(part.rows, part.scope):
             self.target |= {each["key"]: each["value"] for each in batch.to_pylist()}
         self.touched.note_written(self.tables)
-        expected = [(each.key, each.value) for each in self.encode(self.query.view_rows())]
+        expected = zip(*self.encode(self.query.view_rows()), strict=True)
         assert sorted(each for each in self.target.items() if each[1]) == sorted(expected)
         return part
 
