@@ -18,9 +18,9 @@ from typing import Any, Final, NamedTuple
 
 import duckdb
 
+from raftlog.tables.query_uses import Node
 from raftlog.tables.sql.text import quoted_name
 from raftlog.tables.sql.tree import Trees
-from raftlog.tables.sql.uses import Node
 
 from .known_syntax import Unproven, aggregates_of_known_query, nodes_in
 
