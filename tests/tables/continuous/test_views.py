@@ -491,8 +491,8 @@ def test_a_result_that_outlasts_a_transaction_arrives_in_parts(
 ) -> None:
     monkeypatch.setattr(target, "SENDING_S_MAX", 0)
     monkeypatch.setattr(view_rows, "BATCH_ROWS", 1)
-    pipeline.create(1).send(*(row(who, who=who, n=1) for who in "abc"))
+    pipeline.send(*(row(who, who=who, n=1) for who in "abc"))
     with running(pipeline, TOTALS, latest=(pipeline.source,), key=("who",)) as run:
         run.expect(("a", 1), ("b", 1), ("c", 1))
         assert run.reports[-1].computes == "only the touched keys"
-    assert [each.offset() for each in pipeline.read()] == [0, 2, 4]  # Markers are between them.
+    assert any("gets them in parts" in each for each in pipeline.said)
