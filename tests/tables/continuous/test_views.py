@@ -495,4 +495,4 @@ def test_a_result_that_outlasts_a_transaction_arrives_in_parts(
     with running(pipeline, TOTALS, latest=(pipeline.source,), key=("who",)) as run:
         run.expect(("a", 1), ("b", 1), ("c", 1))
         assert run.reports[-1].computes == "only the touched keys"
-    assert any("gets them in parts" in each for each in pipeline.said)
+    assert any("gets them in parts" in each for each in pipeline.warnings)
