@@ -103,6 +103,7 @@ if TYPE_CHECKING:
     from raftlog.tables.api import read as read
     from raftlog.tables.api import write as write
     from raftlog.working.api import work as work
+    from raftlog.working.delays import Retry as Retry
     from raftlog.working.handlers import Reject as Reject
 
 _ERRORS: Final = (
@@ -119,6 +120,7 @@ _MODULES: Final = {
     "Record": "records.record",
     "RecordFile": "records.record_file",
     "Reject": "working.handlers",
+    "Retry": "working.delays",
     "work": "working.api",
     **dict.fromkeys(_ERRORS, "client.errors"),
     **dict.fromkeys(("read", "write"), "tables.api"),
@@ -135,6 +137,7 @@ __all__ = [
     "RecordFile",
     "Refused",
     "Reject",
+    "Retry",
     "Unreachable",
     "read",
     "work",

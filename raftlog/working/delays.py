@@ -1,0 +1,25 @@
+"""`Retry`, and the switch with which a test skips all waiting."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from raftlog.admin.checked_calls import seconds_of
+from raftlog.records.due_times import DELAY_S_MAX
+
+# It has the id of one test cluster, so that it can't make a job run early in any other.
+SKIP_VARIABLE: Final = "TEST_CLUSTER_OF_RAFTLOG"
+
+
+class Retry(Exception):
+    """Raise this in a handler of `work` to run the job again after `after_s` seconds."""
+
+    def __init__(self, after_s: float) -> None:
+        super().__init__(after_s)
+        self.after_s = seconds_of(after_s, "after_s", minimum=0, maximum=DELAY_S_MAX)
+
+
+def skips_waiting(cluster_id: str | None) -> bool:
+    """True if a test wants the workers of this cluster to skip pauses and delays."""
+    return cluster_id is not None and os.environ.get(SKIP_VARIABLE) == cluster_id
