@@ -65,6 +65,9 @@ class Cause(StrEnum):
     STANDS_STILL = "records-wait"
     OPEN_TRANSACTION = "open-transaction"
     FIELD_MISSING = "field-missing"
+    KEYS_SPLIT = "keys-split"
+    ROWS_DISCARDED = "rows-discarded"
+    TIME_IN_SECONDS = "timestamps-in-seconds"
     NOT_COPIED = "not-copied"
     RETENTION_NEAR = "retention-near"
     RETENTION_REACHED = "retention-reached"
@@ -129,7 +132,10 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         "broker's clock is wrong.",
     ),
     Cause.POSSIBLE_LOSS: _problem(
-        Form.STATE, "Continuing could lose or repeat records, so it waits for your decision."
+        Form.STATE,
+        "Continuing could lose or repeat records, so it waits for your decision.",
+        "loss",
+        "change",
     ),
     Cause.STUCK: _problem(Form.STATE, "It lags and makes no progress."),
     Cause.ERROR: _warning(Form.FAILURE, "Its work has failed."),
@@ -142,7 +148,7 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
     Cause.LOGIN_REFUSED: _warning(
         Form.FAILURE,
         "A password or a certificate was refused. Correct it. The job reads its files again, "
-        "but a variable needs a restart of its runner.",
+        "but a variable in jobs.env needs `raftlog jobs reload`.",
     ),
     Cause.CLIENT_FILE: _warning(
         Form.FAILURE,
@@ -224,6 +230,20 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         "partition",
         "offset",
         "new_fields",
+    ),
+    Cause.KEYS_SPLIT: _problem(
+        Form.DIFFERENCE,
+        "A key has a row for each partition that it is in. Partitions were added, or the "
+        "producers use different partitioners.",
+    ),
+    Cause.ROWS_DISCARDED: _warning(
+        Form.WARNING,
+        "A BEFORE trigger that returns NULL discards its row. The sink does not send it again.",
+    ),
+    Cause.TIME_IN_SECONDS: _warning(
+        Form.WARNING,
+        "A producer seems to send timestamps in seconds instead of milliseconds, so the present "
+        "windows lack its records.",
     ),
     Cause.NOT_COPIED: _warning(Form.ALERT, "A topic, a group or a schema is not copied."),
     Cause.RETENTION_NEAR: _warning(

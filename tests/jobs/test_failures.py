@@ -25,6 +25,7 @@ from raftlog.doctor.facts import Facts
 from raftlog.jobs.runtime import retries
 from raftlog.jobs.runtime.failures import explained, failure_of
 from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.launcher import Launcher
 from raftlog.jobs.runtime.processes import _Child
 from raftlog.network.security.sasl_client import LoginFailed
 from raftlog.pipeline.links import Destination, Link, label_of
@@ -108,6 +109,19 @@ def test_an_append_only_table_gets_the_command_that_allows_changes() -> None:
     assert table == "/my lake; x"
 
 
+def test_a_violated_constraint_is_named_in_its_fix() -> None:
+    problem = failure_of(Exception("Failed checks:\n  - check constraint `small`\nPreview"))
+    assert first_fix(LAKE, problem)[-2:] == ["small", "/my lake; x"]
+
+
+def test_a_closed_database_is_opened_from_another_one() -> None:
+    error = Exception('FATAL: database "dw" is not currently accepting connections')
+    error.sqlstate = None
+    words = first_fix(replace(LAKE, destination=DATABASE), failure_of(error))
+    assert words[2] == 'ALTER DATABASE "dw" ALLOW_CONNECTIONS true'
+    assert words[-2:] == ["-d", "postgres"]
+
+
 def test_the_values_of_a_report_are_quoted_or_left_out() -> None:
     assert first_fix(LAKE, Problem(Cause.NOT_WRITABLE)) == ["chmod", "-R", "u+rwX", "/my lake; x"]
     job = replace(LAKE, destination=DATABASE)
@@ -188,7 +202,14 @@ def test_a_process_that_refuses_its_options_says_why(
     tmp_path: Path, status: int, reason: str
 ) -> None:
     command = [sys.executable, "-c", f"print('raftlog: no such file'); raise SystemExit({status})"]
-    child = _Child(Job("lake", "sink", {}), command, tmp_path, print, has_home=False)
+    child = _Child(
+        Job("lake", "sink", {}),
+        command,
+        tmp_path,
+        print,
+        has_home=False,
+        launcher=Launcher(None, lambda: False),
+    )
 
     def has_crashed() -> bool:
         child.tick()
@@ -196,3 +217,8 @@ def test_a_process_that_refuses_its_options_says_why(
 
     eventually(has_crashed)
     assert child.recent_crash() == f"its process ended with status {status}{reason}"
+
+
+def test_a_stopped_capture_is_not_told_to_start_again() -> None:
+    job = replace(LAKE, kind="capture", state="stopped", run=Run(file="jobs.toml"))
+    assert first_fix(job, Problem(Cause.SLOT_UNREAD)) == ["raftlog", "jobs", "describe", "lake"]

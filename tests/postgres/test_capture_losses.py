@@ -19,6 +19,7 @@ from raftlog.jobs.capture import events
 from raftlog.jobs.capture.stream import Stream
 from raftlog.jobs.capture.writer import Writer
 from raftlog.testing import Cluster
+from tests.jobs.deciding import Attempts
 from tests.waiting import PATIENT, eventually
 
 from .captures import Pipeline
@@ -130,6 +131,26 @@ def test_deleted_topics(pipeline: Pipeline, topics: list[str], reason: str) -> N
     names = [each.replace("NAME", pipeline.database.name) for each in topics]
     pipeline.command("topics", "delete", *names, "--yes")
     check_stop_and_repair(pipeline, reason)
+
+
+@pytest.mark.long
+def test_a_request_accepts_only_the_loss_that_was_shown(pipeline: Pipeline) -> None:
+    database = pipeline.database
+    database.run(ORDERS, "CREATE TABLE other (id int PRIMARY KEY)")
+    job = Attempts(pipeline.servers, capture=database.url, tables="o*")
+    shown = [job.run()]
+    for _ in range(2):
+        database.run("DROP PUBLICATION raftlog_copy", UPDATE)
+        shown.append(job.run(*shown))
+        assert "`raftlog jobs resume copy --accept-loss`" in shown[-1].losses[0]
+        database.run(UPDATE)
+        assert not job.run(*shown).losses
+        assert pipeline.is_equal("orders")
+    job.keys["tables"] = "orders"
+    omitting = job.run(*shown)
+    assert "also follows public.other" in omitting.losses[0]
+    assert not job.run(omitting).losses
+    pipeline.command("topics", "delete", "_capture.copy", "--yes")  # The next case has this name.
 
 
 @pytest.mark.long
@@ -400,6 +421,23 @@ def test_a_cluster_that_has_lost_its_last_records(
             own.capture("orders")
             lose_records()
         check_stop_and_repair(own, reason)
+
+
+@pytest.mark.long
+def test_a_job_does_not_copy_a_keyless_table_again_and_again(
+    pipeline: Pipeline, server: PostgresServer
+) -> None:
+    legacy = Database(server, f"{pipeline.database.name}_keyless")
+    with server.connect() as connection:
+        connection.execute(f"CREATE DATABASE {legacy.name} ENCODING 'SQL_ASCII' TEMPLATE template0")
+    legacy.run("CREATE TABLE t (name text)", "ALTER TABLE t REPLICA IDENTITY FULL")
+    legacy.run(r"INSERT INTO t VALUES (E'caf\351')")
+    job = Attempts(pipeline.servers, capture=legacy.url, tables="t")
+    job.name = legacy.name
+    assert f"`raftlog jobs restart {job.name}`" in job.run().losses[0]
+    legacy.run("UPDATE t SET name = 'cafe'")
+    shown = job.run()  # The update has the old value, so the stream stops at it.
+    assert not job.run(shown).losses
 
 
 @pytest.mark.long

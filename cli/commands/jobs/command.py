@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import threading
@@ -141,9 +142,11 @@ def run(
     second machine is a standby. `raftlog docs run-jobs` has an example.
     """
     from raftlog.jobs.runtime.absences import Home
+    from raftlog.jobs.runtime.launcher import Preparation
     from raftlog.jobs.runtime.processes import run_processes
     from raftlog.local.processes import raftlog_command
 
+    from . import prepared
     from .tasks import checked_file
 
     given = _default_cluster(session)
@@ -174,12 +177,14 @@ def run(
             is_stopped=is_stopped,
             log=log,
             awaits_reload=awaits_reload,
+            preparation=Preparation(prepared.COMMAND, prepared.modules_of),
         )
 
 
 def _run_own_job(session: CommandSession, given: Given) -> None:
     from raftlog.jobs.runtime.processes import own_job
-    from raftlog.jobs.runtime.runner import run_job
+    from raftlog.jobs.runtime.runner import Abandoned, run_job
+    from raftlog.system.memory import keep_heap_trimmed
 
     from .tasks import task_of
 
@@ -188,22 +193,27 @@ def _run_own_job(session: CommandSession, given: Given) -> None:
             print_text(text)
 
     job, start = own_job()
+    keep_heap_trimmed()
     task = task_of(job, given)
     # A second signal must not interrupt the stop: Linux sends one for each thread of a dead parent.
     signals: list[int] = []
     for number in STOP_SIGNALS:
         signal.signal(number, lambda received, _frame: signals.append(received))
     check_interrupted()
-    run_job(
-        job,
-        task,
-        is_stopped=lambda: bool(signals),
-        log=log,
-        crash=start.crash,
-        probation_s=start.probation_s,
-        home=session if start.has_home else None,
-        is_orphan=start.is_orphan,
-    )
+    try:
+        run_job(
+            job,
+            task,
+            is_stopped=lambda: bool(signals),
+            log=log,
+            crash=start.crash,
+            probation_s=start.probation_s,
+            home=session if start.has_home else None,
+            is_orphan=start.is_orphan,
+        )
+    except Abandoned as error:
+        log(f"{error}; ending its process")
+        os._exit(EXIT_OK)  # A normal exit would wait for the threads of the work.
 
 
 def _default_cluster(session: CommandSession) -> Given:

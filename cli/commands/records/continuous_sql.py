@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Final
 from zoneinfo import available_timezones
 
@@ -65,11 +66,13 @@ def continuous_task(session: CommandSession, options: Options, form: str) -> Tas
     return Task(
         session,
         open=lambda: _opened(session, options, form),
+        open_with=lambda decisions: _opened(session, replace(options, decisions=decisions), form),
         check=lambda: _check(session, options),
         query=options.text,
         default_name=options.target,
         targets=(options.target, errors_topic_of(options.target)) if options.target else (),
         work_id=work_id_of(options.target),
+        interval_s=options.interval_s,
     )
 
 

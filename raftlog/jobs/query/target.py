@@ -13,16 +13,23 @@ from typing import Final
 import pyarrow as pa
 
 from raftlog.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
-from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Unreachable
+from raftlog.client.errors import InvalidArgument, NotAuthorized, Refused, Transient, Unreachable
 from raftlog.codes import Code
 from raftlog.ids import STEP_HEADER
+from raftlog.jobs.runtime.consent import Doubt, event_of
 from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, PossiblyTruncated
 from raftlog.jobs.runtime.writer import TransactionalWriter
 from raftlog.pipeline.gaps import clear_gap, note_gap
 from raftlog.pipeline.positions import Retention
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.captured.erasure import PERIOD, PERIOD_MS_DEFAULT
 from raftlog.records.reading.reader import Events
-from raftlog.records.sending.expiry import JOB_INTERVAL_S, ExpiryWatch, expiry_configs
+from raftlog.records.sending.expiry import (
+    JOB_INTERVAL_S,
+    LIKELY_SECONDS,
+    ExpiryWatch,
+    expiry_configs,
+)
 from raftlog.records.sending.partitioners import choose_partitioner, partition_of
 from raftlog.records.text.lines import Headers, Record
 from raftlog.tables.client import TableClient
@@ -48,7 +55,10 @@ AHEAD: Final = "that are newer than the offsets, as after a restore or a failove
 ADVICE: Final[Mapping[int, str]] = {
     Code.MESSAGE_TOO_LARGE: "raise max.message.bytes of the topic",
     Code.INVALID_TIMESTAMP: "raise the topic's limits for the timestamps of messages",
-    Code.INVALID_RECORD: "a compacted topic needs --key",
+    Code.INVALID_RECORD: (
+        "a compacted topic needs --key; if it was made compacted by mistake, "
+        "set its cleanup.policy back to delete"
+    ),
     Code.POLICY_VIOLATION: "if the topic is a mirror, promote it first",
     Code.OFFSET_METADATA_TOO_LARGE: (
         "the offsets can't store the types of so many columns; select fewer, "
@@ -163,7 +173,7 @@ class Target(Output):
         if size_ms := self._options.window_ms:
             self._grid = Grid.of(size_ms, self._options.time_zone)
             self._index = WindowIndex(self._client, self._scanner, self._grid)
-        self._windows = WindowRows(self._events.warn)
+        self._windows = WindowRows(self._events.warn, self._options.after_edit)
         self._compare_rows(source, continued, tail)
         self._set_aside.begin(position.facts.run)
         self.problems = self._set_aside.problems
@@ -176,6 +186,8 @@ class Target(Output):
         self._ahead = RowsAhead()
         self._held: Position | None = None  # It is committed while rows are ahead.
         self._stored_step = continued.facts.step if continued else 0
+        stored = continued and (continued.offsets, continued.last_records)
+        self._mismatch = event_of(str(self._topic.id), tail.step, self._stored_step, stored)
         size_ms = self._options.window_ms
         if continued is None and tail.step is None:
             clear_gap(self._client.brokers, self._link)
@@ -191,7 +203,9 @@ class Target(Output):
         elif (tail.step or 0) < self._step and tail.is_intact:
             self._accept(
                 f"{self._name} has lost its newest rows, as in an unclean election or a power cut",
-                "Choose another target, or continue without them with --accept-loss",
+                "Choose another target, or continue without them with "
+                + self._options.way_to("accept-loss"),
+                Doubt(self._mismatch),
             )
             # The next start must not find this loss again. But step 0 would mean that the query
             # has never written a row.
@@ -221,7 +235,9 @@ class Target(Output):
                 f"{self._source} has lost it, the query gives other rows now, "
                 "or --memory is too small",
                 f"If a job writes {self._source}, let it catch up first. Otherwise choose another "
-                "target, or give --accept-loss, which keeps these rows, and may repeat only them",
+                f"target, or use {self._options.way_to('accept-loss')}, which keeps these rows, "
+                "and may repeat only them",
+                Doubt(self._mismatch, count),
                 PossiblyTruncated if may_wait else PossibleLoss,
             )
 
@@ -238,9 +254,10 @@ class Target(Output):
     def note_gap(self, problem: str) -> None:
         note_gap(self._client.brokers, self._link, problem, warn=self._events.warn)
 
-    def _accept(self, problem: str, advice: str, error: type[PossibleLoss] = PossibleLoss) -> None:
-        if not self._options.accepts_loss:
-            raise error(f"{problem}. {advice}")
+    def _accept(
+        self, problem: str, advice: str, doubt: Doubt, error: type[PossibleLoss] = PossibleLoss
+    ) -> None:
+        self._options.require(doubt, error(f"{problem}. {advice}"))
         self._say(f"{problem}; continuing after this loss")
         self.note_gap(problem)
 
@@ -323,7 +340,7 @@ class Target(Output):
             self._set_aside.refresh()
             bad = self._set_aside.unwritten(bad)
         if bad and not self._set_aside.exists:
-            size_limit = min(2 * int(self._source_configs[SIZE_LIMIT]), 2**31 - 1)
+            size_limit = target_topic.limit_for_errors(int(self._source_configs[SIZE_LIMIT]))
             # If these records expired, the job would be healthy with a result that lacks them.
             unlimited = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
             configs = {SIZE_LIMIT: str(size_limit), **unlimited}
@@ -335,13 +352,34 @@ class Target(Output):
         try:
             self._write(records, bad, self._to_commit(position))
         except Refused as error:
-            raise (PossibleLoss(str(error)) if error.code in ADVICE else error) from None
+            if error.code == Code.MESSAGE_TOO_LARGE and self._follow_size_limit():
+                raise Transient(f"raised {SIZE_LIMIT} to follow {self._source}") from None
+            raise
         self._has_claimed = True
         if bad:
             self._set_aside.note_commit(bad)
         self.problems = self._set_aside.problems
 
+    def _follow_size_limit(self) -> bool:
+        """Let both topics take what the source takes now. Return True if a limit was raised."""
+        size_bytes = int(self._client.topic_configs(self._source)[SIZE_LIMIT])
+        is_raised = target_topic.raise_limit(self._client, self._name, size_bytes)
+        if self._set_aside.exists:
+            size_bytes = target_topic.limit_for_errors(size_bytes)
+            is_raised |= target_topic.raise_limit(self._client, self._set_aside.topic, size_bytes)
+        return is_raised
+
+    def _check_time_unit(self, rows: list[Record]) -> None:
+        if not any(row.timestamp_ms in LIKELY_SECONDS for row in rows):
+            self.time_problem = None
+        elif self.time_problem is None:
+            detail = f"new records of {self._source} fall into windows of 1970"
+            self.time_problem = Problem(Cause.TIME_IN_SECONDS, self._source, detail)
+            self._say(f"{detail}; are their timestamps in seconds instead of milliseconds?")
+
     def _write(self, rows: list[Record], bad: Sequence[BadRecord], position: Position) -> None:
+        if rows and self._options.window_ms:
+            self._check_time_unit(rows)
         oldest_ms = min((row.timestamp_ms for row in rows if row.timestamp_ms > 0), default=0)
         if text := self._expiry_watch.warning(self._name, oldest_ms, self._expiry_configs):
             self._say(text)

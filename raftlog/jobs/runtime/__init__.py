@@ -3,14 +3,19 @@
 Start with work.py, then runner.py. The rule for positions is in pipeline/positions.py.
 
 work.py        the interface between a tool and the runtime, and its errors
+consent.py     decides whether a person has accepted a loss or a change
 retries.py     decides when work is tried again, and has the loop that does it
 writer.py      writes into topics in transactions, and fences earlier writers
 job_file.py    reads jobs.toml
 sections.py    parses each section by itself if the file is not valid TOML
 redaction.py   removes the secrets of a job from text
 processes.py   runs a process for each job of a file
+launcher.py    starts such a process, if possible as a fork that shares its libraries
 reloading.py   asks the runners of a file to read it again
 runner.py      runs one job in its process: retries its work, and reports
+observed.py    what the reports of one turn are made from
+inbox.py       follows the requests to pause, resume and restart
+paused.py      reports a paused job, and measures its source
 plain.py       reports a plain command as a job
 absences.py    reports the jobs that can't start to the cluster of their runner
 relay.py       reports there the jobs that have another cluster, or can't reach theirs
