@@ -20,11 +20,12 @@ from .assessment import list_jobs
 from .questions import Question, ids_in
 from .reports import LIVE_STATES, WORKING_STATES, JobStatus, Request
 from .requests import Requests
-from .status import job_topic, read_status
+from .status import DEAD_AFTER_S, job_topic, read_status
 
 POLL_S: Final = 0.25
 RESULT_S_MAX: Final = 120.0  # The work may hang, and the job's own cluster may not answer.
 SETTLE_S_MAX: Final = 15.0  # The time for new work to report its lag or its failure.
+SUCCESSOR_S_MAX: Final = 15.0  # From the last report of a process to the first of the next one.
 FAILED_STATES: Final = ("retrying", "stuck", "stopped", "dead")
 
 
@@ -45,6 +46,7 @@ class JobControl:
         self.job = self._assessed()  # Its status before the request.
         if not self.job.reported_ms:
             raise ClientError(f"job {name}: {self.job.last_error}")
+        self._wait_for_successor()
         self._requests = Requests(brokers, name)
         try:
             self._requests.catch_up()
@@ -68,6 +70,8 @@ class JobControl:
         return self._assessed()
 
     def restart(self) -> JobStatus:
+        if self.job.state in WORKING_STATES and not _listens(self.job):
+            raise self._deaf()  # Its runner also ignores a stored pause.
         if self._is_paused:
             raise InvalidArgument(f"job {self._name} is paused; {self._resume_command} starts it")
         return self._start(Request(action="restart"))
@@ -75,7 +79,7 @@ class JobControl:
     def resume(self, accepted_ids: Collection[str] = (), *, repair: bool = False) -> JobStatus:
         job = self.job
         if repair and job.kind != "sink":
-            raise InvalidArgument(f"only a sink can repair bad records, and {job.name} is none")
+            raise InvalidArgument(f"only a sink can repair bad records, but {job.name} is not one")
         if set(accepted_ids) - ids_in(job.problems, "loss") - ids_in(job.problems, "change"):
             raise InvalidArgument(
                 f"nothing was accepted: job {job.name} no longer waits at what was shown; "
@@ -97,6 +101,15 @@ class JobControl:
     def _resume_command(self) -> str:
         return f"`{shell_command('raftlog', 'jobs', 'resume', names=[self._name])}`"
 
+    def _wait_for_successor(self) -> None:
+        """Wait if the job's process has just ended. A reload returns before the next reports."""
+        job = self.job
+        if job.run.file is None or _listens(job) or job.state in (*LIVE_STATES, "dead"):
+            return
+        age_s = max(time.time() - job.reported_ms / 1000, 0)
+        if self._watch(_listens, SUCCESSOR_S_MAX - age_s):
+            self.job = self._assessed()
+
     def _start(self, request: Request) -> JobStatus:
         if self._is_paused:
             effect = "The pause has ended, so the job works when a runner starts it"
@@ -106,7 +119,12 @@ class JobControl:
             effect = "Its present process may still follow the request, but no later one will"
         else:
             raise self._deaf()
-        self._send(self._next(request), effect)
+        answer = self._send(self._next(request), effect)
+        if (skew_s := abs(time.time() - answer.reported_ms / 1000)) > DEAD_AFTER_S:
+            raise ClientError(
+                f"job {self._name} has received the request, but the result is unknown: "
+                f"this machine's or a broker's clock is wrong by {skew_s:.0f} s"
+            )
 
         def has_started(found: JobStatus) -> bool:
             return found.run.turn not in (None, self.job.run.turn) and found.run.paused_ms is None
@@ -137,8 +155,8 @@ class JobControl:
             serial = max(serial, int(time.time() * 1000))
         return replace(request, serial=serial, turn=self.job.run.turn or "")
 
-    def _send(self, request: Request, effect: str) -> None:
-        """`effect` says what becomes of the request if no runner answers."""
+    def _send(self, request: Request, effect: str) -> JobStatus:
+        """Return the answer. `effect` says what becomes of the request if there is none."""
         if request != self._requests.newest:
             if self._requests.is_full():
                 raise ClientError(
@@ -147,11 +165,13 @@ class JobControl:
                 )
             self._requests.add(request)
         timeout_s = self._brokers.session.timeout_s
-        if not self._watch(lambda found: found.run.heard_serial >= request.serial, timeout_s):
+        answer = self._watch(lambda found: found.run.heard_serial >= request.serial, timeout_s)
+        if answer is None:
             raise ClientError(
                 f"no runner of job {self._name} has answered in {timeout_s:g} s: "
                 f"{_why_silent(self.job)}. {effect}"
             )
+        return answer
 
     def _deaf(self) -> ClientError:
         return ClientError(
@@ -251,7 +271,9 @@ def _why_silent(job: JobStatus) -> str:
         )
     if job.state in LIVE_STATES:
         return (
-            f"its user lacks READ on the topic {job_topic(job.name)}, or a plain command or an "
-            f"earlier release runs it on {job.host}"
+            f"its user lacks READ on the topic {job_topic(job.name)} (it notices a new right "
+            f"within a minute), or a plain command or an earlier release runs it on {job.host}"
         )
+    if abs(time.time() - job.reported_ms / 1000) > DEAD_AFTER_S:
+        return f"it does not run on {job.host}, or can't start there, or a clock is wrong"
     return f"it does not run on {job.host}, or can't start there"

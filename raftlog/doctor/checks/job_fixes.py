@@ -49,6 +49,9 @@ def fixes_of(facts: Facts, job: JobStatus, problem: Problem) -> list[Fix]:
     if job.state == "stopped" and problem.code in OF_LATE_JOBS:  # A start would stop again.
         why = Fix(_request(job, "describe"), "shows why it has stopped, and how to continue")
         return [*fixes, why, *_retirement(facts, job)]
+    if job.state == "ended" and job.run.turn is not None and problem.code in OF_LATE_JOBS:
+        # Its runner is up, and a second one would only be a standby.
+        return [*fixes, Fix(_request(job, "restart"), "runs it again")]
     if is_dead or (problem.code in OF_LATE_JOBS and job.state not in LIVE_STATES):
         if job.run.file and problem.code not in (Cause.CANNOT_START, Cause.CLIENT_FILE):
             fixes.append(Fix(_jobs("run", job.run.file), f"on {job.host}: starts it again"))

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -112,7 +113,6 @@ class _Runner:
         self._launcher = launcher
         self._absences = absences
         self._log = log
-        self._inherited = dict(os.environ)
         self._variables = VariablesFile(path)
         self._file = JobFile()
         self._read_s = time.monotonic()
@@ -126,7 +126,7 @@ class _Runner:
 
     def start(self) -> None:
         self.has_read = True
-        os.environ.update(self._variables.read_if_possible())
+        os.environ.update(self._variables.read_if_possible(partial(self._log, self._path.name)))
         file = self._read(())
         if not file.jobs:
             self._file = file  # `close` reports its mistakes.
@@ -135,6 +135,8 @@ class _Runner:
 
     def tick(self) -> None:
         if self._file.mistakes and time.monotonic() - self._read_s >= READ_INTERVAL_S:
+            for name, value in self._variables.read_if_possible().items():
+                os.environ.setdefault(name, value)  # Only a reload changes a value.
             self._follow(corrected(self._file, self._read(self._children)))
         self._watch_stops()
         self._launcher.expect(child.job for child in self._children.values())
@@ -178,7 +180,7 @@ class _Runner:
         before = dict(os.environ)
         try:
             variables = self._variables.read()
-            set_environment(self._inherited | variables)
+            set_environment(self._variables.inherited | variables)
             file = self._read(())
             if file.is_empty:  # The last job was removed.
                 file = JobFile()
