@@ -20,6 +20,7 @@ Requests
 Shared by all tools
     errors.py           their exceptions
     rights_advice.py    the command that gives this user a missing right
+    program_warnings.py warns the calling program
     progress.py         progress reports of long operations
     interrupts.py       delays Ctrl-C until a step is complete
     files.py            replaces files atomically

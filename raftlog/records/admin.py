@@ -22,9 +22,10 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.deadlines import TimeLimit
 from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.client.interrupts import Interrupts
+from raftlog.client.program_warnings import warn_program
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
-from raftlog.records.sending.expiry import ExpiryWatch, warn_program
+from raftlog.records.sending.expiry import ExpiryWatch
 from raftlog.system.clocks import monotonic_s
 from raftlog.text.spelling import as_keyword
 

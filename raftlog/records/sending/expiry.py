@@ -5,9 +5,7 @@ A broker acknowledges such records, and its next retention check may delete them
 
 from __future__ import annotations
 
-import logging
 import math
-import warnings
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,8 +27,6 @@ JOB_INTERVAL_S: Final = 3600.0
 REQUEST_S_MAX: Final = 3.0
 # The times from 2001 to 2286 in seconds. As milliseconds, they are in 1970.
 LIKELY_SECONDS: Final = range(10**9, 10**10)
-
-logger = logging.getLogger(__name__)
 
 
 @dataclass
@@ -70,15 +66,6 @@ def expiry_configs(session: Session, topic: str) -> Mapping[str, str]:
     with suppress(ClientError), until(deadline_s), Brokers(session) as brokers:
         return config_values(brokers, Resource(TOPIC, topic), EXPIRY_CONFIGS)
     return {}
-
-
-def warn_program(text: str) -> None:
-    """Issue a RuntimeWarning, or log the text if the program turns warnings into errors."""
-    try:
-        warnings.warn(text, RuntimeWarning, stacklevel=2)
-    except RuntimeWarning:
-        # An error would end a valid write halfway, as in any test with fixed timestamps.
-        logger.warning("%s", text)
 
 
 def _retention_ms(configs: Mapping[str, str]) -> float:
