@@ -33,6 +33,9 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
     `owned` is what the member reports that it owns, or None if the request does not say.
     `subscribed` is set if its subscription has just changed. It must then revoke other topics at
     once, even before a new target is computed.
+
+    Kafka frees a member's revoked partitions together. With `revokes_singly`, each is free as soon
+    as the member no longer reports it, so one slow record does not hold up the others.
     """
 
     member_id: str
@@ -42,6 +45,7 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
     owners: Mapping[Place, str]
     owned: Partitions | None
     subscribed: frozenset[TopicId] | None = None
+    revokes_singly: bool = False
 
     def next(self) -> CurrentAssignment:
         """Return the member's next assignment, or the current object if nothing changes.
@@ -55,7 +59,7 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
             return self._without_unsubscribed()
         if current.state is MemberState.UNREVOKED:
             if self._holds(current.revoking):
-                return self._without_unsubscribed()
+                return self._without_revoked(self._without_unsubscribed())
             # A changed subscription can cause this state before there is a new target, so the epoch
             # must not pass the target's.
             return self._towards_target(min(current.epoch + 1, self.target_epoch))
@@ -78,6 +82,16 @@ class Reconciliation(Struct, frozen=True, kw_only=True):
             not self.owned.get(topic_id, frozenset()).isdisjoint(numbers)
             for topic_id, numbers in partitions.items()
         )
+
+    def _without_revoked(self, current: CurrentAssignment) -> CurrentAssignment:
+        if not self.revokes_singly or self.owned is None:
+            return current
+        revoking = {
+            topic_id: {number: numbers[number] for number in sorted(held)}
+            for topic_id, numbers in current.revoking.items()
+            if (held := numbers.keys() & self.owned.get(topic_id, frozenset()))
+        }
+        return current if revoking == current.revoking else replace(current, revoking=revoking)
 
     def _towards_target(self, epoch: int) -> CurrentAssignment:
         """Return the next assignment. The member stays at `epoch` while it must revoke any."""

@@ -26,7 +26,7 @@ from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
 from raftlog.core.coordinators.groups.consumer.reconciliation import Reconciliation
 from raftlog.core.coordinators.groups.members import Deadline, MemberUpdate
 from raftlog.core.coordinators.regexes import compile_regex
-from raftlog.ids import TopicId
+from raftlog.ids import ENDLESS_REBALANCE_MS, TopicId
 
 
 class GroupUpdate(MemberUpdate[ConsumerGroup]):
@@ -184,6 +184,8 @@ class GroupUpdate(MemberUpdate[ConsumerGroup]):
             owners=group.owners,
             owned=owned,
             subscribed=self._topic_ids(member.metadata) if has_changed else None,
+            revokes_singly=not member.is_classic
+            and member.metadata.rebalance_timeout_ms == ENDLESS_REBALANCE_MS,
         ).next()
         if current is not member.current:
             self.write(r.CurrentAssignmentKey(group.group_id, member_id), current)
