@@ -17,5 +17,6 @@ completion.py      tab completion with names from the cluster
 outcomes.py        prints the results of changes of which some may fail
 exits.py           the exit statuses
 config_changes.py  shared by the commands that change configs
+overtaking.py      shared by the commands that can break the order of workers
 moves.py           shared by the commands that move partitions
 """

@@ -233,7 +233,7 @@ class GroupAdmin(Connected):
 
         keys = sorted(committed) if choices is None else find_partitions(self._brokers, choices)
         new = successes(choose_offsets(self._brokers, keys, choice, committed=committed), on_error)
-        if choices is None and (_is_ordered(commits) or (found and found.type == SHARE)):
+        if choices is None and (queries.is_ordered(commits) or (found and found.type == SHARE)):
             # Retry topics have copies of jobs, which a replay would run a second time.
             new = {
                 key: offset
@@ -389,12 +389,8 @@ class GroupAdmin(Connected):
         if group is not None and group.type == SHARE:
             return successes(alter_share_offsets(self._brokers, name, offsets), on_error)
         # The mark stays, so that a second reset also spares the retry topics.
-        mark = HEALTHY_WORKER if _is_ordered(old) else ""
+        mark = HEALTHY_WORKER if queries.is_ordered(old) else ""
         return successes(queries.commit_offsets(self._brokers, name, offsets, mark), on_error)
-
-
-def _is_ordered(commits: Commits) -> bool:
-    return any(commit.metadata.startswith(f"{WORKER_MARK} ") for commit in commits.values())
 
 
 def _no_such_group(name: str) -> Refused:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, InvalidArgument
+from raftlog.client.program_warnings import warn_program
 from raftlog.ids import TopicPartition, format_uuid
 
 from .arguments import (
@@ -22,6 +23,7 @@ from .arguments import (
 )
 from .choosing import broker_ids
 from .connected import Connected
+from .overtaking import partition_warnings
 from .queries import topics as requests
 from .queries.archive import TIERED
 from .queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
@@ -232,7 +234,8 @@ class TopicAdmin(Connected):
         """Add partitions to topics, and return the names of the topics that were changed.
 
         Existing records stay where they are, but new records with the same key may go to another
-        partition.
+        partition. If they could overtake records that ordered workers have yet to handle, the call
+        first issues a RuntimeWarning. With `validate_only`, you get it before any change.
 
         Args:
             topics: One or more names.
@@ -249,6 +252,8 @@ class TopicAdmin(Connected):
         """
         names = names_of(topics, "topic")
         count = whole_number(total, "total", minimum=1)
+        for warning in partition_warnings(self._brokers, names, count):
+            warn_program(warning)
         outcomes = requests.create_partitions(
             self._brokers,
             names,

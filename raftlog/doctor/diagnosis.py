@@ -35,6 +35,7 @@ from .checks.queues import (
     ended_queue_notes,
     groups_with_long_jobs,
     long_job_notes,
+    waiting_partition_notes,
 )
 from .checks.settings import replication_notes
 from .checks.versions import all_run, version_notes
@@ -53,6 +54,7 @@ NOTES: Final = (
     ("lag", late_consumer_notes),
     ("lag", backlog_notes),
     ("dead-letter-topics", dead_letter_notes),
+    ("queues", waiting_partition_notes),
     ("queues", ended_queue_notes),
     ("queues", long_job_notes),
     ("jobs", unreported_notes),

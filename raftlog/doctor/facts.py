@@ -190,7 +190,11 @@ class Queue:
     # The unfinished offsets that were deleted from those topics.
     deleted: Counter[str] = field(default_factory=Counter)
     # The offset and the problem of each record that holds up an ordered worker's partition.
+    # The record with the most failures comes first.
     holdups: Mapping[TopicPartition, tuple[int, str]] = field(default_factory=dict)
+    # The offset and the due time of each record for which such a partition waits on purpose.
+    due_records: Mapping[TopicPartition, tuple[int, int]] = field(default_factory=dict)
+    is_ordered: bool = False
     # What the ordered workers that run say about their other partitions.
     presences: Mapping[TopicPartition, Presence] = field(default_factory=dict)
     subscribed: Collection[str] = ()  # The topics that the members of a share group read.

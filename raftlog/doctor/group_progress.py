@@ -19,6 +19,7 @@ from raftlog.ids import TopicPartition
 from raftlog.pipeline.holdups import Holdup
 from raftlog.pipeline.owners import GroupKind, group_kind, has_ordered_workers
 from raftlog.protocol.work_report import TopicWork
+from raftlog.system.clocks import wall_ms
 from raftlog.text.display import counted, duration_text
 
 from .findings import listed, some
@@ -264,13 +265,21 @@ def reasons(
 
 
 def _held_up(commits: Commits) -> Iterator[tuple[TopicPartition, LagReason]]:
-    """Yield the partitions in which an ordered worker reports that its next job fails."""
+    """Yield the partitions in which an ordered worker reports that its next job fails or waits."""
     for key, commit in sorted(commits.items()):
         if (holdup := Holdup.parse(commit.metadata)) and holdup.problem:
             reason = LagReason(
                 f"The job at offset {commit.offset} holds up {key}: {holdup.problem}.",
                 "The worker keeps trying, and its log has the error. "
                 "Later jobs wait until the handler succeeds or raises raftlog.Reject.",
+                ((key, commit.offset),),
+            )
+            yield key, reason
+        elif holdup and holdup.is_waiting(now_ms=wall_ms()):
+            left = duration_text(max(0, holdup.due_ms - wall_ms()) / 1000)
+            reason = LagReason(
+                f"The job at offset {commit.offset} of {key} is due in {left}.",
+                "Its not_before or a raftlog.Retry has set that time. Later jobs wait for it.",
                 ((key, commit.offset),),
             )
             yield key, reason

@@ -93,10 +93,15 @@ def ordered_queues_of(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> Itera
             continue
         commits = pipeline.commits.get(name, {})
         states = {key: Holdup.parse(each.metadata) or Holdup() for key, each in commits.items()}
-        holdups = {
-            key: (commits[key].offset, each.problem) for key, each in states.items() if each.problem
+        # Records that only ran beside one that kills its worker have fewer failures.
+        ranked = sorted(states.items(), key=lambda item: (-item[1].failures, item[0]))
+        holdups = {key: (commits[key].offset, each.problem) for key, each in ranked if each.problem}
+        queue = Queue(group=name, now_ms=now_ms, configs=configs, holdups=holdups, is_ordered=True)
+        queue.due_records = {
+            key: (commits[key].offset, each.due_ms)
+            for key, each in states.items()
+            if each.is_waiting(now_ms=now_ms)
         }
-        queue = Queue(group=name, now_ms=now_ms, configs=configs, holdups=holdups)
         if holdups:
             _add_work(pipeline.brokers, facts, [queue])
         if is_stopped:

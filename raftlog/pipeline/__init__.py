@@ -8,6 +8,7 @@ Positions
     backlogs.py         asks what waits after a position
     gaps.py             the losses that the user has accepted
     holdups.py          what holds up a partition of an ordered worker
+    skips.py            requests to skip such a record
 
 Roles
     owners.py           what each topic and group is, and which job owns it

@@ -2,6 +2,7 @@
 
 Clusters store it. Its form is `raftlog work 1 FAILURES PROBLEM`, where 1 is the version.
 Zeros before FAILURES tell the `Presence`. Release 0.5.0 ignores them, but no other addition.
+PROBLEM may end with `[hold=ID due=MS turn=COUNT]`, which that release takes for a part of the text.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from raftlog.ids import WORKER_MARK
 
 MARK: Final = WORKER_MARK
 STILL_S: Final = 120.0  # Workers that end no job for this long are named.
+DUE_GRACE_MS: Final = 30_000  # For the next commit, and for clocks that differ.
+DETAILS: Final = r" ?\[hold=(\d{1,18}) due=(\d{1,18}) turn=(\d{1,9})\]"
 
 
 def is_unusually_long(running_s: float, *, longest_s: float | None) -> bool:
@@ -36,12 +39,29 @@ class Holdup(NamedTuple):
     failures: int = 0
     problem: str = ""
     presence: Presence = Presence.LEFT
+    hold_id: int = 0  # A request to skip the record must name this.
+    due_ms: int = 0  # The record must not run before this time.
+    turn_size: int = 0  # After a crash: the number of records that the worker is about to run.
+
+    @property
+    def is_held(self) -> bool:
+        return bool(self.problem or self.due_ms)
+
+    def is_waiting(self, *, now_ms: int) -> bool:
+        """True if the partition stands still on purpose."""
+        return self.due_ms > 0 and now_ms < self.due_ms + DUE_GRACE_MS
 
     @classmethod
     def parse(cls, metadata: str) -> Holdup | None:
         """Return None for the commit of another client."""
-        found = re.fullmatch(rf"{MARK} (0{{0,3}})(\d{{1,18}}) (.*)", metadata)
-        return cls(int(found[2]), found[3], Presence(len(found[1]))) if found else None
+        found = re.fullmatch(rf"{MARK} (0{{0,3}})(\d{{1,18}}) (.*?)(?:{DETAILS})?", metadata)
+        if found is None:
+            return None
+        zeros, failures, problem, *details = found.groups(default="0")
+        return cls(int(failures), problem, Presence(len(zeros)), *map(int, details))
 
     def __str__(self) -> str:
-        return f"{MARK} {'0' * self.presence}{self.failures} {self.problem}"
+        text = self.problem
+        if self.hold_id or self.due_ms or self.turn_size:
+            text = f"{text} [hold={self.hold_id} due={self.due_ms} turn={self.turn_size}]".lstrip()
+        return f"{MARK} {'0' * self.presence}{self.failures} {text}"

@@ -1,12 +1,13 @@
 """Decodes the value of a job for its handler: first by a schema, then into the user's type.
 
 A value that does not fit would fail in each attempt, so it is rejected. An outage of the registry
-is an ordinary failure.
+is an ordinary failure. With `hold_invalid`, so is a value that a corrected worker could read.
 """
 
 from __future__ import annotations
 
 import functools
+import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from datetime import date
@@ -26,15 +27,22 @@ from raftlog.registry.embedded import EmbeddedRegistry
 from .handlers import Reject
 
 
-class Decoding:
-    """The options `value_type` and `registry` of a worker."""
+class InvalidValue(Exception):
+    """A well-formed value does not fit `value_type`, or its schema can't be used."""
 
-    def __init__(self, value_type: Any = None, registry: str | None = None) -> None:
+
+class Decoding:
+    """The options `value_type`, `registry` and `hold_invalid` of a worker."""
+
+    def __init__(
+        self, value_type: Any = None, registry: str | None = None, *, hold_invalid: bool = False
+    ) -> None:
         """Raises InvalidArgument."""
         if value_type is None:
             value_type = bytes if registry is None else Any
         self._parse = _parser(value_type, is_json=registry is not None)
         self._url = registry
+        self._misfit = InvalidValue if hold_invalid else Reject
         self._forget_schemas: Callable[[], None] = lambda: None
         self._decoder_of: Callable[[str], Callable[[Consumed], Consumed]] | None = None
 
@@ -57,12 +65,12 @@ class Decoding:
             yield
 
     def record(self, found: Consumed, attempt: int) -> JobRecord:
-        """Return the handler's argument. Raises Reject, and the errors of the registry."""
+        """Return the handler's argument. Raises Reject, InvalidValue and the registry's errors."""
         if self._decoder_of is not None:
             found = self._decoder_of(found.topic)(found)
             if problem := found.key_problem or found.value_problem:
                 self._forget_schemas()  # A missing schema may be there for the next job.
-                raise Reject(problem)
+                raise self._misfit(problem)
         record = JobRecord.__new__(JobRecord)
         vars(record).update(vars(record_of(found)))
         record.attempt = attempt
@@ -71,8 +79,17 @@ class Decoding:
         except (ValueError, RecursionError, msgspec.DecodeError) as error:
             has_schema = self._url is None and (found.value or b"").startswith(b"\0")
             advice = "; it seems to have a schema, so work needs registry" if has_schema else ""
-            raise Reject(f"the value can't be decoded: {error}{advice}") from None
+            kind = self._misfit if has_schema or _is_json(found.value or b"") else Reject
+            raise kind(f"the value can't be decoded: {error}{advice}") from None
         return record
+
+
+def _is_json(value: bytes) -> bool:
+    try:
+        json.loads(value)  # Unlike msgspec, this accepts the NaN that Python's writers send.
+    except (ValueError, RecursionError):
+        return False
+    return True
 
 
 def _parser(value_type: Any, *, is_json: bool) -> Callable[[bytes], Any]:

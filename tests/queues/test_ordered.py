@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import shlex
 import subprocess
@@ -20,6 +21,7 @@ import pytest
 import raftlog
 from raftlog import Admin, NotFound, Record, Reject
 from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
+from raftlog.admin.overtaking import partition_warnings
 from raftlog.admin.queries.groups import commit_offsets, commits_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized
@@ -27,17 +29,24 @@ from raftlog.client.session import Session
 from raftlog.console.map.boxes import boxes_of
 from raftlog.console.map.survey import survey
 from raftlog.doctor.checks import queues as queue_checks
+from raftlog.doctor.checks.clients import check_lag
+from raftlog.doctor.facts import Facts, Queue, Reading
 from raftlog.ids import TopicPartition
 from raftlog.pipeline import holdups
 from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.owners import Pipeline
+from raftlog.records.due_times import NOT_BEFORE
+from raftlog.system.clocks import wall_ms
 from raftlog.testing import Cluster
 from raftlog.types import Finding
+from raftlog.working.delays import SKIP_VARIABLE, Retry
 from raftlog.working.handlers import Handlers
 from raftlog.working.ordered import member, partition, worker
 from tests.in_process import run_here
 from tests.queues.workers import working
 from tests.waiting import WAIT_S, eventually
+
+pytestmark = pytest.mark.filterwarnings("ignore:Group .* in order:RuntimeWarning")
 
 NUMBERS = count()
 STOPPED_TWICE = """
@@ -78,6 +87,15 @@ class Service:
         options = {"ordered": True, "until_empty": True, "timeout_s": 30, **options}
         raftlog.work(self.name, handler, group=self.name, bootstrap_servers=self.servers, **options)
 
+    def state(self) -> tuple[int, Holdup]:
+        """Return what is committed in the first partition."""
+        key = TopicPartition(self.name, 0)
+        commit = eventually(lambda: commits_of(self.admin._brokers, self.name).get(key))
+        return commit.offset, Holdup.parse(commit.metadata) or Holdup()
+
+    def run(self, command: str, **options: Any) -> tuple[str, str]:
+        return run_here(*shlex.split(command)[1:], "-b", self.servers, **options)
+
     def findings(self) -> list[Finding]:
         return [each for each in self.admin.diagnose() if f"group {self.name}" in each.subjects]
 
@@ -91,6 +109,7 @@ def cluster() -> Iterator[Cluster]:
 @pytest.fixture
 def service(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Service]:
     monkeypatch.setattr(worker, "SYNC_S", 0.1)
+    monkeypatch.setattr(worker, "SKIPS_S", 0.1)
     monkeypatch.setattr(partition, "PAUSE_S_MAX", 0.2)
     with Admin(cluster.bootstrap_servers, timeout_s=30) as admin:
         yield Service(admin, cluster.bootstrap_servers)
@@ -144,6 +163,12 @@ def test_the_stored_form_of_a_holdup() -> None:
     assert Holdup.parse("raftlog work 1 3 it failed") == Holdup(3, "it failed")
     assert Holdup.parse("raftlog work 1 0 ") == Holdup()
     assert Holdup.parse("raftlog sink") is None
+    for text, stored in {
+        "02 it failed [hold=7 due=0 turn=1]": Holdup(2, "it failed", Presence.WORKING, 7, 0, 1),
+        "0 [hold=7 due=9 turn=0]": Holdup(hold_id=7, due_ms=9),
+    }.items():
+        assert str(stored) == f"raftlog work 1 {text}"
+        assert Holdup.parse(str(stored)) == stored
     for presence in Presence:
         for failures in (0, 10):
             holdup = Holdup(failures, presence=presence)
@@ -437,3 +462,177 @@ def test_a_consumers_rights_are_enough_until_a_rejection(caplog: pytest.LogCaptu
             eventually(lambda: f"`write --topic dlq.{service.name}`" in caplog.text)
             run_here("acls", "allow", "*", "write", *letters)
             service.wait_for("12")
+
+
+def test_an_invalid_record_waits_for_a_new_model_or_a_skip(
+    service: Service, cluster: Cluster
+) -> None:
+    name = service.name
+    options = {"value_type": int, "hold_invalid": True}
+    service.send("!")
+    service.admin.produce(name, ["1"], transactional_id=name)
+    service.admin.produce(name, ["2.5", "3.5", "4"], transactional_id=name)
+    with service.running(service.note, **options):
+        eventually(lambda: service.state()[1].problem)
+        (held,) = (each for each in service.findings() if each.code == "partition-held-up")
+        assert f"At offset 3 of {name}-0, the value does not fit" in held.meaning
+        skip = held.fixes[1].command
+        assert json.loads(service.run(f"{skip} --json")[0])["passed"]
+        eventually(lambda: service.state()[1].failures > 1)
+        assert "does not hold up" in service.run(skip, status=1)[1]
+    service.drain(service.note, value_type=float, hold_invalid=True)
+    assert service.seen == ["1", "3.5", "4"]
+
+    # The request does not apply to a replay.
+    service.admin.reset_offsets(name, to=3)
+    with service.running(service.note, **options):
+        eventually(lambda: service.state()[1].failures > 2)
+    assert [each.value for each in cluster.records(f"dlq.{name}")] == [b"!", b"2.5"]
+    with pytest.raises(raftlog.InvalidArgument, match="needs ordered=True"):
+        service.drain(service.note, ordered=False, **options)
+
+
+def test_a_record_that_kills_its_worker_is_named_and_can_be_skipped(service: Service) -> None:
+    service.send("a" * 25 + "!b")
+    stop = threading.Event()
+    left_behind = []
+
+    def handle(record: Any) -> None:
+        if record.value == b"!":
+            left_behind.append(service.state())
+            stop.set()
+
+    for _ in range(4):
+        stop.clear()
+        service.drain(handle, stop=stop)
+        # A kill leaves the commit that the record has seen.
+        offset, holdup = left_behind[-1]
+        commit_offsets(
+            service.admin._brokers,
+            service.name,
+            {TopicPartition(service.name, 0): offset},
+            str(holdup),
+        )
+    (held,) = service.findings()
+    assert f"At offset 25 of {service.name}-0, its worker died" in held.meaning
+    assert "will skip" in service.run(held.fixes[1].command)[0]
+    service.drain(service.note)
+    assert service.seen == ["b"]
+
+
+def test_more_partitions_say_first_what_they_would_overtake(service: Service) -> None:
+    name = service.name
+    service.send("a")
+    service.drain(service.note)
+    service.send("bc")
+    assert not partition_warnings(service.admin._brokers, [name], 1)
+    with pytest.warns(RuntimeWarning, match="2 records left.*stop the producers"):
+        service.admin.add_partitions(name, total=2, validate_only=True)
+    assert service.run(f"raftlog topics add-partitions {name} --to 2")[1].count("overtake") == 1
+    service.drain(service.note)
+    assert not service.run(f"raftlog topics add-partitions {name} --to 3")[1]
+
+
+def test_a_retry_first_gives_the_steps_that_keep_the_order(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    service.send("1a23")
+    service.drain(lambda _: None, value_type=int)
+    assert "reset-offsets" in service.findings()[0].meaning
+    with pytest.warns(RuntimeWarning, match="2 later offsets"):
+        service.admin.retry_dead_letters(service.name)
+    service.drain(service.note, value_type=int)  # The new letter comes from the retry topic.
+    with monkeypatch.context() as terminal:
+        terminal.setattr("raftlog_cli.terminal.output.is_at_terminal", lambda: True)
+        retry = f"raftlog groups retry-dead-letters {service.name}"
+        _, said = service.run(retry, stdin="n\n", status=1)
+    for step in re.findall(r"^raftlog groups .*", said, re.MULTILINE):
+        service.run(step)
+    service.drain(service.note)
+    assert service.seen == list("a23")
+    assert not service.findings()
+
+
+def test_no_replay_is_advised_for_a_deleted_original(service: Service) -> None:
+    service.send("a1")
+    service.drain(service.note, value_type=int)
+    service.admin.delete_records(service.name, before_offset=1)
+    with pytest.warns(RuntimeWarning, match="a replay would miss them"):
+        assert service.admin.retry_dead_letters(service.name).count == 1
+
+
+def test_a_stopping_worker_keeps_only_its_running_partition(
+    service: Service, cluster: Cluster
+) -> None:
+    stop = threading.Event()
+    release = threading.Event()
+
+    def finish_slowly(record: Any) -> None:
+        stop.set()
+        release.wait(WAIT_S)
+        service.note(record)
+
+    service.send("ab", "")
+    old = threading.Thread(target=service.drain, args=[finish_slowly], kwargs={"stop": stop})
+    old.start()
+    assert stop.wait(WAIT_S)
+    with service.running(service.note):
+        service.send("", "x")
+        service.wait_for("x")
+        # The running record also stays with its worker through an orderly restart.
+        (node_id,) = cluster.running
+        cluster.stop(node_id)
+        cluster.restart(node_id)
+        service.send("", "y")
+        service.wait_for("xy")
+        release.set()
+        service.wait_for("xyab")
+    old.join(WAIT_S)
+
+
+@pytest.mark.parametrize("cause", ["not_before", "retry"])
+@pytest.mark.parametrize("end", ["time", "kit"])
+def test_a_partition_waits_for_its_time_across_workers(
+    service: Service, monkeypatch: pytest.MonkeyPatch, cause: str, end: str
+) -> None:
+    def handle(record: Any) -> None:
+        if cause == "retry" and (record.value, record.attempt) == (b"b", 1):
+            raise Retry(after_s=3600)
+        service.note(record)
+
+    due_ms = wall_ms() + 3_600_000
+    headers = {NOT_BEFORE: str(due_ms)} if cause == "not_before" else {}
+    service.send("a", "")
+    service.admin.produce(service.name, [Record("b", partition=0, headers=headers)])
+    with service.running(handle):
+        stored_ms = eventually(lambda: service.state()[1].due_ms)
+    assert stored_ms >= due_ms
+    if end == "kit":
+        monkeypatch.setenv(SKIP_VARIABLE, service.admin._brokers.cluster_id)
+        service.drain(handle)
+        assert service.seen == ["a", "b"]
+        return
+    monkeypatch.setattr(partition, "wall_ms", lambda: stored_ms - 1)
+    service.send("c", "x")
+    with service.running(handle):
+        service.wait_for("ax")
+        assert not service.findings()
+        assert service.seen == ["a", "x"]
+        monkeypatch.setattr(partition, "wall_ms", lambda: stored_ms)
+        service.wait_for("axbc")
+
+
+def test_a_waiting_partition_is_not_far_behind() -> None:
+    key = TopicPartition("events", 0)
+    facts = Facts(readings=[Reading("devices", key, committed=1, start=0, end=9, recent=9)])
+    assert list(check_lag(facts))
+    facts.queues = [Queue(group="devices", now_ms=0, due_records={key: (1, 1000)})]
+    assert not list(check_lag(facts))
+
+
+def test_a_record_with_a_malformed_time_is_a_letter(service: Service, cluster: Cluster) -> None:
+    service.send("a")
+    service.admin.produce(service.name, [Record("!", headers={NOT_BEFORE: "tomorrow"}), "b"])
+    service.drain(service.note)
+    assert service.seen == ["a", "b"]
+    assert len(cluster.records(f"dlq.{service.name}")) == 1

@@ -1,4 +1,4 @@
-"""`raftlog groups retry-dead-letters` and `dismiss-dead-letters`."""
+"""`raftlog groups retry-dead-letters`, `dismiss-dead-letters` and `skip-record`."""
 
 from __future__ import annotations
 
@@ -10,12 +10,14 @@ import typer
 
 from raftlog.admin.connected import connect
 from raftlog.client.brokers import Brokers
+from raftlog.ids import TopicPartition
 from raftlog.records.dead_letters.admin import DeadLetterAdmin
 from raftlog.text.display import counted, printable
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
 from ...options import GroupArgument, YesOption
+from ...overtaking import giving_up_order
 from ...terminal.output import confirm, print_error, print_json, print_text
 from .command import app
 
@@ -24,14 +26,27 @@ VALUE_BYTES_MAX: Final = 60
 
 
 @command(app, "retry-dead-letters", "groups retry-dead-letters billing")
-def retry(session: CommandSession, name: GroupArgument) -> int:
+def retry(
+    session: CommandSession,
+    name: GroupArgument,
+    yes: YesOption = False,
+) -> int:
     """Give a group the jobs again that it has given up.
 
     They go to the topic retry.GROUP.TOPIC, which raftlog.work reads, so no other group gets them.
     Each dead letter is retried once, even if you interrupt or repeat this command.
+
+    Ordered workers get them out of order. The command says so first, with the steps that keep the
+    order, and asks on a terminal.
     """
-    with connect(DeadLetterAdmin, session) as admin:
-        result = admin.retry_dead_letters(name)
+    # These imports load the protocol, which is slow.
+    from raftlog.records.dead_letters.letters import open_letters
+    from raftlog.records.dead_letters.overtaking import retry_warnings
+
+    with Brokers(session) as brokers:
+        warning = retry_warnings(brokers, open_letters(brokers, name))
+        with giving_up_order(warning, yes=yes):
+            result = connect(DeadLetterAdmin, brokers).retry_dead_letters(name)
     if session.as_json:
         print_json({"group": name, **asdict(result)})
     else:
@@ -85,3 +100,39 @@ def dismiss(
         print_json({"group": name, "count": count, "dry_run": dry_run})
     else:
         print_text(f"{'would dismiss' if dry_run else 'dismissed'} {subject}")
+
+
+@command(app, "skip-record", "groups skip-record devices --topic events --partition 3 --offset 17")
+def skip(
+    session: CommandSession,
+    name: GroupArgument,
+    topic: Annotated[
+        str, typer.Option("--topic", "-t", metavar="TOPIC", help="The record's topic.")
+    ],
+    partition: Annotated[
+        int, typer.Option("--partition", "-p", min=0, metavar="NUMBER", help="Its partition.")
+    ],
+    offset: Annotated[
+        int, typer.Option("--offset", min=0, max=2**63 - 1, metavar="OFFSET", help="Its offset.")
+    ],
+) -> None:
+    """Skip the record that holds up ordered workers.
+
+    Its worker makes it a dead letter, and continues with the next record. The workers can keep
+    running. doctor prints this command for a partition that is held up.
+    """
+    from raftlog.pipeline.skips import request_skip, wait_until_passed  # It loads the protocol.
+
+    key = TopicPartition(topic, partition)
+    with Brokers(session) as brokers:
+        request_skip(brokers, name, key, offset)
+        has_passed = wait_until_passed(brokers, name, key, offset)
+    if session.as_json:
+        print_json({"group": name, **key._asdict(), "offset": offset, "passed": has_passed})
+    elif has_passed:
+        print_text(f"group {name} has passed offset {offset} of {key}")
+    else:
+        print_text(
+            f"group {name} will skip offset {offset} of {key} when a worker has that partition, "
+            "and is not running the record. `raftlog docs workers` lists the rights that it needs"
+        )

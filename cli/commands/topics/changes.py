@@ -15,6 +15,7 @@ from raftlog.admin.arguments import past_timestamp, successes
 from raftlog.admin.connected import connect
 from raftlog.admin.moves.plan_files import read_plan
 from raftlog.admin.offsets import Limit, OffsetAdmin, count_deletion, offsets_before
+from raftlog.admin.overtaking import partition_warnings
 from raftlog.admin.queries.configs import TOPIC, Resource, parse_changes, visible_configs
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import Brokers
@@ -26,6 +27,7 @@ from ...command import CommandSession, command
 from ...config_changes import change
 from ...options import PartitionArguments, TopicArguments, ValidateOption, YesOption
 from ...outcomes import of_partitions, of_topics, report
+from ...overtaking import giving_up_order
 from ...terminal.output import confirm, print_warning, progress_bar
 from .command import app, parse_assignment
 
@@ -81,16 +83,21 @@ def add_partitions(
         ),
     ] = None,
     validate_only: ValidateOption = False,
+    yes: YesOption = False,
 ) -> int:
     """Add partitions to topics.
 
     Existing records stay where they are, but new records with the same key may go to another
-    partition.
+    partition. If they could overtake records that ordered workers have yet to handle, the command
+    says so first, and asks on a terminal.
     """
     assignment = parse_assignment(replica_assignment)
     failed: dict[str, ClientError] = {}
-    with connect(TopicAdmin, session) as admin:
-        altered = admin.add_partitions(
+    with (
+        Brokers(session) as brokers,
+        giving_up_order(partition_warnings(brokers, names, total), yes=yes or validate_only),
+    ):
+        altered = connect(TopicAdmin, brokers).add_partitions(
             names,
             total=total,
             assignment=assignment,

@@ -13,7 +13,7 @@ from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.grouping import grouped
-from raftlog.ids import MIRROR_MARK, NO_LEADER_EPOCH, SINK_MARK, TopicPartition
+from raftlog.ids import MIRROR_MARK, NO_LEADER_EPOCH, SINK_MARK, WORKER_MARK, TopicPartition
 from raftlog.protocol.acls import Operation
 
 from ..group_results import GroupDescription, GroupSummary, Member
@@ -316,6 +316,11 @@ class Commit(NamedTuple):
     offset: int
     metadata: str
     leader_epoch: int = NO_LEADER_EPOCH
+
+
+def is_ordered(commits: Mapping[TopicPartition, Commit]) -> bool:
+    """True if ordered workers have made any of these commits."""
+    return any(commit.metadata.startswith(f"{WORKER_MARK} ") for commit in commits.values())
 
 
 def is_copy(commit: Commit, group: GroupSummary | None) -> bool:

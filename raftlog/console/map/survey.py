@@ -16,7 +16,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.doctor.findings import Finding
 from raftlog.doctor.job_description import permitted_jobs, problems_of
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.owners import Pipeline, Role, is_bookkeeping
 from raftlog.pipeline.reports import JobStatus
 
@@ -107,7 +107,8 @@ def survey(
 
 def _have_left(commits: Iterable[Commit]) -> bool:
     """True if ordered workers have left each partition on purpose, and without a failed record."""
-    return {Holdup.parse(each.metadata) for each in commits} == {Holdup()}
+    states = [Holdup.parse(each.metadata) for each in commits]
+    return {each and (each.presence, each.problem) for each in states} == {(Presence.LEFT, "")}
 
 
 def _offsets(pipeline: Pipeline, summaries: dict[str, GroupSummary]) -> Offsets:

@@ -26,6 +26,7 @@ from raftlog.protocol.letter_headers import failure_in
 from raftlog.records.dead_letters.admin import DeadLetterAdmin
 from raftlog.records.dead_letters.letters import OpenLetters, Position, open_letters
 from raftlog.records.dead_letters.names import HEADER
+from raftlog.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY
 from raftlog.records.text.lines import Consumed
 from raftlog.text.display import counted
 from raftlog.text.shell import shell_command
@@ -104,6 +105,7 @@ async def deliveries(request: Request) -> Response:
             cluster.known(("waiting", name), count_waiting, name, fresh_s=FRESH_S)
         ),
         opened=opened,
+        order_warning="" if group.type == SHARE else f"{OUT_OF_ORDER} {REPLAY}",
         retry=shell_command("raftlog", "groups", "retry-dead-letters", names=[name]),
         topic_problem=topic_problem,
         configs=configs,

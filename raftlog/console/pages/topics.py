@@ -11,6 +11,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from raftlog.admin.connected import connect
+from raftlog.admin.overtaking import partition_warnings
 from raftlog.admin.queries.archive import tiered_among
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.admin.topics import TopicAdmin, TopicSummary
@@ -152,6 +153,9 @@ async def partitions(request: Request) -> Response:
         "pages/partitions.html",
         topic={"topic": name},
         places=places,
+        order_warnings=await cluster_of(request).known(
+            ("overtaking", name), partition_warnings, [name]
+        ),
         partitions=topic.partitions,
         nodes=nodes,
     )

@@ -200,7 +200,7 @@ def _loss_finding(
 
 def check_lag(facts: Facts) -> Iterator[Finding]:
     """Report groups whose unread records are more than an hour old."""
-    for group, readings in _by_group(facts).items():
+    for group, readings in _due_by_group(facts).items():
         behind = [
             reading
             for reading in readings
@@ -222,7 +222,7 @@ def check_lag(facts: Facts) -> Iterator[Finding]:
 def late_consumer_notes(facts: Facts) -> Iterator[str]:
     """Name the consumers that may hang. One look can't tell them from those that commit rarely."""
     warned = {subject for finding in check_lag(facts) for subject in finding.subjects}
-    for group, readings in _by_group(facts).items():
+    for group, readings in _due_by_group(facts).items():
         lag = sum(one.lag for one in readings if one.is_late)
         if lag and f"group {group}" not in warned:
             yield printable(
@@ -274,6 +274,15 @@ def unreported_notes(facts: Facts) -> Iterator[str]:
 
 def _by_group(facts: Facts) -> dict[str, list[Reading]]:
     return grouped((reading.group, reading) for reading in sorted(facts.readings or ()))
+
+
+def _due_by_group(facts: Facts) -> dict[str, list[Reading]]:
+    """Leave out the partitions in which ordered workers wait for the time of a record."""
+    waiting = {(queue.group, key) for queue in facts.queues or () for key in queue.due_records}
+    return {
+        group: [one for one in readings if (group, one.partition) not in waiting]
+        for group, readings in _by_group(facts).items()
+    }
 
 
 def _describe(group: str, option: str) -> str:

@@ -15,6 +15,7 @@ from raftlog.pipeline.margins import NIGHTLY_PAUSE_MS_MAX
 from raftlog.pipeline.problems import CAUSES, Cause
 from raftlog.protocol.health_report import QueueReport
 from raftlog.protocol.work_report import EXCEPTION_CHARS_MAX, TopicWork
+from raftlog.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY
 from raftlog.text.display import counted, duration_text, iso_time, printable
 from raftlog.text.shell import shell_command, with_options
 
@@ -103,6 +104,10 @@ def check_dead_letters(facts: Facts) -> Iterator[Finding]:
         if queue.letter_exception:
             which = "The last" if queue.is_count_complete else "One"
             why = f"{which} exception was {_quoted(queue.letter_exception)}."
+        retry_when = "when the cause is fixed: runs them again"
+        if queue.is_ordered:
+            why += f" {OUT_OF_ORDER} {REPLAY}"
+            retry_when = "only if their order does not matter; first prints the exact resets"
         least = "" if queue.is_count_complete else "at least "
         letters = counted(queue.letter_count, "dead letter")
         yield _finding(
@@ -110,7 +115,7 @@ def check_dead_letters(facts: Facts) -> Iterator[Finding]:
             Cause.BAD_RECORDS,
             f"group {queue.group} has {least}{letters} in {topic}",
             f"It has given up these jobs: they were rejected, or failed too often. {why}",
-            Fix(_groups("retry-dead-letters", queue), "when the cause is fixed: runs them again"),
+            Fix(_groups("retry-dead-letters", queue), retry_when),
             Fix(_groups("dismiss-dead-letters", queue), "after a retry: gives up all that remain"),
             *_keep_letters(facts, topic),
             records=queue.letter_count,
@@ -282,7 +287,7 @@ def _quoted(exception: str) -> str:
 def _held_up(queue: Queue) -> Finding:
     exceptions = _exceptions(queue)
     explained = [key for key, (offset, _) in queue.holdups.items() if (key, offset) in exceptions]
-    key = min(explained or list(queue.holdups))
+    key = (explained or list(queue.holdups))[0]
     offset, problem = queue.holdups[key]
     why = "The logs of its workers have the error."
     if explained:
@@ -298,10 +303,28 @@ def _held_up(queue: Queue) -> Finding:
             shell_command("raftlog", "consume", *with_options([key.topic], *place)),
             "shows the record",
         ),
+        Fix(_skip(queue, key, offset), "only if it can never succeed: makes it a dead letter"),
         partitions=len(queue.holdups),
         partition=str(key),
         offset=offset,
     )
+
+
+def _skip(queue: Queue, key: TopicPartition, offset: int) -> str:
+    place = ("--topic", key.topic, "--partition", key.partition, "--offset", offset)
+    return shell_command("raftlog", "groups", "skip-record", *with_options([queue.group], *place))
+
+
+def waiting_partition_notes(facts: Facts) -> Iterator[str]:
+    for queue in facts.queues or ():
+        if queue.due_records:
+            key, (offset, due_ms) = max(queue.due_records.items(), key=lambda item: item[1][1])
+            yield printable(
+                f"group {queue.group} waits on purpose in "
+                f"{some(sorted(queue.due_records), 'partition')}, for up to "
+                f"{duration_text(max(0, due_ms - queue.now_ms) / 1000)}; "
+                f"`{_skip(queue, key, offset)}` gives up the record that is due last"
+            )
 
 
 def _full_window(facts: Facts, queue: Queue) -> Iterator[Finding]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from raftlog.admin.connected import Connected
+from raftlog.client.program_warnings import warn_program
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -30,6 +31,9 @@ class DeadLetterAdmin(Connected):
         `retry.GROUP.TOPIC`, which this call creates and `raftlog.work` reads. Each letter is
         retried once, even if the call is interrupted and repeated, or runs twice at the same time.
 
+        Ordered workers get the jobs out of order. For them, the call first issues a RuntimeWarning
+        with the steps that keep the order.
+
         Args:
             group: The id of the group.
 
@@ -38,9 +42,13 @@ class DeadLetterAdmin(Connected):
             ClientError: The running workers would not get the jobs, or another retry is running.
         """
         from .letters import open_letters  # It loads the protocol, which is slow.
+        from .overtaking import retry_warnings
         from .retrying import Retry
 
-        retry = Retry(self._brokers, open_letters(self._brokers, group))
+        letters = open_letters(self._brokers, group)
+        if lines := retry_warnings(self._brokers, letters):
+            warn_program("\n".join(lines))
+        retry = Retry(self._brokers, letters)
         retry.run()
         return Retried(count=retry.count, topics=tuple(sorted(retry.topics)), lost=retry.lost)
 

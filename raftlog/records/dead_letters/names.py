@@ -20,6 +20,11 @@ def default_dead_letter_topic(group: str) -> str:
     return f"dlq.{unique_name(group, legal, GROUP_CHARACTERS_MAX)}"
 
 
+def skip_topic(group: str) -> str:
+    """Return the topic with the requests to skip records of an ordered group."""
+    return f"{retry_prefix(group)}__skips"
+
+
 def retry_topic(group: str, topic: str) -> str:
     """Return the topic in which a group gets the retried jobs of a topic: `retry.GROUP.TOPIC`.
 

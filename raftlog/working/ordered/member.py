@@ -16,11 +16,10 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import Unreachable
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
+from raftlog.ids import ENDLESS_REBALANCE_MS
 from raftlog.records.share_groups.share_membership import JOINING, LEAVING, SharePlace
 from raftlog.system.clocks import monotonic_s
 
-# The group must wait for a running handler, however long it takes.
-REBALANCE_TIMEOUT_MS: Final = 2**31 - 1
 LEASE_S: Final = 10.0  # Well below the session timeout, which is 45 s by default.
 REMOVED_CODES: Final = (Code.UNKNOWN_MEMBER_ID, Code.FENCED_MEMBER_EPOCH, Code.GROUP_ID_NOT_FOUND)
 
@@ -47,7 +46,7 @@ class Member:
         answer = self._ask(
             ApiKey.CONSUMER_GROUP_HEARTBEAT,
             member_epoch=self._epoch,
-            rebalance_timeout=REBALANCE_TIMEOUT_MS,
+            rebalance_timeout=ENDLESS_REBALANCE_MS,  # The group waits for a running handler.
             subscribed_topic_names=self._topics,
             topic_partitions=_by_topic({place: place[1] for place in owned}),
         )
@@ -82,6 +81,10 @@ class Member:
             raise Unreachable(f"group {self._group} has changed since the last heartbeat")
         for code in codes - {Code.UNKNOWN_TOPIC_ID}:
             check(code, about=f"committing for group {self._group}")
+
+    def unsubscribe(self) -> None:
+        """Ask with the next heartbeat that all partitions go to other members."""
+        self._topics = ()
 
     def leave(self) -> None:
         self._ask(ApiKey.CONSUMER_GROUP_HEARTBEAT, member_epoch=LEAVING, topic_partitions=None)

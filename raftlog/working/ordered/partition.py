@@ -10,6 +10,7 @@ worker's loop changes it between turns.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import islice
@@ -18,19 +19,25 @@ from typing import Final
 from raftlog.admin.queries.groups import Commit
 from raftlog.client.errors import ClientError
 from raftlog.ids import NO_LEADER_EPOCH, TopicId, TopicPartition
-from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline.holdups import Holdup, Presence
+from raftlog.protocol.letter_headers import NO_FAILURE
+from raftlog.records.due_times import due_ms_in
 from raftlog.records.fetching.fetcher import Lost, SuspectedTruncation
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
-from raftlog.system.clocks import monotonic_s
+from raftlog.system.clocks import monotonic_s, wall_ms
 
 from ..fetched_jobs import as_original
+from ..handlers import Reject
 from ..locks import Job
+from .crash_search import SINGLES_MIN, CrashSearch
 
 TURN_S: Final = 0.05  # After this, other partitions get the thread.
 TURN_RECORDS_MAX: Final = 500
 FIRST_PAUSE_S: Final = 0.5
 PAUSE_S_MAX: Final = 30.0
+SKIPPED_PAUSE_S: Final = 0.01  # In a test, a record that always fails must not take a whole core.
+WORKER_DIED: Final = "its worker died or was cut off"
 
 
 class Partition(Job):
@@ -43,6 +50,7 @@ class Partition(Job):
         stored: Commit,
         *,
         is_retry: bool,
+        skips_waiting: bool,
         should_stop: Callable[[], bool],
     ) -> None:
         super().__init__(None, 1)
@@ -52,6 +60,8 @@ class Partition(Job):
         self.refresh_due_s = 0.0  # When to commit even an unchanged position.
         holdup = Holdup.parse(stored.metadata)
         self.holdup = holdup or Holdup()
+        self.hold_id = self.holdup.hold_id or wall_ms()
+        self.has_fetched_end = False
         # The next offset, and the leader epoch before it. Some other clients commit wrong epochs.
         self.position = stored.offset, NO_LEADER_EPOCH if holdup is None else stored.leader_epoch
         self.rejection: BaseException | None = None  # Set until the dead letter is written.
@@ -65,7 +75,19 @@ class Partition(Job):
         self._unpacked_end: tuple[int, int] | None = None
         self._damage: ClientError | None = None
         self._is_retry = is_retry
+        self._skips_waiting = skips_waiting
         self._should_stop = should_stop
+        self._search: CrashSearch | None = None
+        if self.holdup.presence != Presence.LEFT or self.is_suspect:
+            self._search = CrashSearch(singles=max(SINGLES_MIN, self.holdup.turn_size))
+        if self.holdup.presence != Presence.LEFT and self.holdup.turn_size == 1:
+            self.hold_up(f"{WORKER_DIED} in attempt {self.holdup.failures + 1}")
+        self.cancel_turn()
+
+    @property
+    def is_suspect(self) -> bool:
+        """True if the next record may have killed a worker."""
+        return self.holdup.problem.startswith(WORKER_DIED)
 
     def unpack(self) -> bool:
         """Prepare the next turn, and return False if there is no record. Raises ClientError."""
@@ -85,6 +107,8 @@ class Partition(Job):
             # Pass transaction markers and aborted records, which would count as lag.
             self.move_to(*self._unpacked_end)
             self._unpacked_end = None
+        if self.has_fetched_end:
+            self._search = None
         return False
 
     def _unpack_all(self) -> Iterator[tuple[Consumed, int]]:
@@ -95,18 +119,66 @@ class Partition(Job):
                 yield record, batches.leader_epoch
             self._unpacked_end = batches.offset, batches.leader_epoch
 
+    def plan_turn(self) -> bool:
+        """After `unpack`, return False if the next record must wait, or is rejected."""
+        self._load()
+        try:
+            due_ms = max(self.holdup.due_ms, self._not_before_ms())
+        except ValueError as error:
+            self.rejection = Reject(str(error))
+            return False
+        if self.is_early(due_ms):
+            self.holdup = Holdup(self.holdup.failures, due_ms=due_ms)
+            return False
+        turn_size = 0
+        if self._search is not None:
+            turn_size = 1 if self._search.singles else len(self.records)
+        self.holdup = self.holdup._replace(due_ms=0, turn_size=turn_size)
+        return True
+
+    def cancel_turn(self) -> None:
+        self.holdup = self.holdup._replace(turn_size=0)
+
+    def is_turn_announced(self) -> bool:
+        """True if the last commit would tell the next worker enough about a crash in this turn."""
+        stored = Holdup.parse(self.stored.metadata) or Holdup()
+        if self.holdup.turn_size:
+            is_current = self.stored.offset == self.position[0]
+            return is_current and stored.turn_size == self.holdup.turn_size
+        return stored.presence != Presence.LEFT
+
+    def is_early(self, due_ms: int) -> bool:
+        return due_ms > 0 and not self._skips_waiting and wall_ms() < due_ms
+
     def begin_turn(self) -> None:
         # Turns are given in the order of this time, so the partition goes to the back of the line.
         self.delayed_until_s = monotonic_s()
-        self._load()
 
     def advance(self) -> bool:
+        turn_size = self.holdup.turn_size
         self.finish_record()
-        is_turn_over = monotonic_s() > self.delayed_until_s + TURN_S
-        if not self.records or is_turn_over or self._should_stop():
+        took_s = monotonic_s() - self.delayed_until_s
+        if turn_size != 1 and took_s <= TURN_S and self._may_continue():
+            if turn_size:  # A commit may come in the middle of the turn.
+                self.holdup = Holdup(turn_size=turn_size)
+            return True
+        if self._search is not None and not self._search.count(took_s):
+            self._search = None
+        return False
+
+    def _may_continue(self) -> bool:
+        if not self.records or self._should_stop():
             return False
         self._load()
-        return True
+        try:
+            return not self.is_early(self._not_before_ms())
+        except ValueError:
+            return False  # `plan_turn` rejects it.
+
+    def _not_before_ms(self) -> int:
+        """Return 0 for a record without a time. Raises ValueError."""
+        assert self.record is not None
+        return due_ms_in(self.record.headers) or 0
 
     def finish_record(self) -> None:
         record, epoch = self.records.popleft()
@@ -114,16 +186,43 @@ class Partition(Job):
 
     def move_to(self, offset: int, epoch: int = NO_LEADER_EPOCH) -> None:
         self.holdup = Holdup()
+        self.failure = NO_FAILURE
         self.position = offset, epoch
 
     def hold_up(self, problem: str) -> float:
         """Count a failure, and return the pause before the next attempt."""
         pause_s = min(FIRST_PAUSE_S * (1 << min(self.holdup.failures, 16)), PAUSE_S_MAX)
+        if self._skips_waiting:
+            pause_s = SKIPPED_PAUSE_S
         self.holdup = Holdup(self.holdup.failures + 1, problem)
         self.delayed_until_s = monotonic_s() + pause_s
         return pause_s
 
+    def postpone(self, after_s: float) -> None:
+        """Count an attempt that has raised `Retry`."""
+        # Both numbers are rounded up, so that the record is never early.
+        due_ms = wall_ms() + 1 + math.ceil(after_s * 1000)
+        self.holdup = Holdup(self.holdup.failures + 1, due_ms=due_ms)
+        self.delayed_until_s = monotonic_s() + SKIPPED_PAUSE_S
+
+    def skip(self) -> None:
+        """Reject the record at the position, once it is fetched. Raises ClientError."""
+        if self.rejection is not None or not self.unpack():
+            return
+        self.delayed_until_s = 0.0
+        record, epoch = self.records[0]
+        if record.offset != self.position[0]:
+            return self.move_to(record.offset, epoch)  # Compaction has removed it.
+        self._load()
+        self.attempt = max(1, self.holdup.failures)
+        why = self.failure.exception or self.holdup.problem or "it was not due"
+        self.rejection = Reject(f"skipped with skip-record: {why}")
+        self.holdup = self.holdup._replace(due_ms=0)
+
     def _load(self) -> None:
-        record, _ = self.records[0]
+        record, epoch = self.records[0]
+        if record.offset != self.position[0]:
+            # Pass markers and compacted offsets, so that a commit names exactly this record.
+            self.position = record.offset, epoch
         self.record = as_original(record) if self._is_retry else record
         self.attempt = self.holdup.failures + 1

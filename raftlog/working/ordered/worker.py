@@ -14,11 +14,13 @@ from typing import Final
 from raftlog.admin.queries.groups import Commit, stable_commits_of
 from raftlog.admin.queries.offsets import EARLIEST, EpochEnd
 from raftlog.client.brokers import Brokers, is_retriable
+from raftlog.client.deadlines import until
 from raftlog.client.errors import ClientError, Refused
 from raftlog.ids import TopicPartition
 from raftlog.pipeline import holdups
 from raftlog.pipeline.holdups import Presence
 from raftlog.pipeline.positions import Loss, Position, check
+from raftlog.pipeline.skips import Skip, requested_skips
 from raftlog.pipeline.sources import sources_of
 from raftlog.records.delivery_problems import may_have_gaps
 from raftlog.records.fetching.fetcher import (
@@ -36,6 +38,8 @@ from raftlog.records.fetching.unpacking import Batches
 from raftlog.system.clocks import monotonic_s
 
 from .. import logger
+from ..decoding import InvalidValue
+from ..delays import Retry, skips_waiting
 from ..group_setup import Queue
 from ..handlers import GRACE_S_MIN, Handlers, Reject, failure_of
 from ..worker import TICK_S
@@ -48,6 +52,7 @@ SYNC_S: Final = 0.5  # Between commits and heartbeats. A crash repeats the recor
 # expire as soon as the group is empty, and all its records would run again.
 REFRESH_S: Final = 3600.0
 BUFFER_BYTES: Final = 32 * 1024 * 1024  # A partition is not fetched while it has its share of this.
+SKIPS_S: Final = 2.0  # Between looks for requests to skip, while a record holds up a partition.
 OVERDUE: Final = "the handler is over time_limit_s, and has not returned"
 
 
@@ -73,6 +78,8 @@ class OrderedWorker:
         self._partitions: dict[TopicPartition, Partition] = {}
         self._may_have_gaps = cache(partial(may_have_gaps, self._brokers.session))
         self._sync_due_s = 0.0
+        self._skips: set[Skip] = set()
+        self._skips_due_s = 0.0
         self._is_synced = True  # False while heartbeats or commits fail.
         self._is_empty = False
         self._is_leaving = False  # True once it has ended on purpose.
@@ -94,7 +101,10 @@ class OrderedWorker:
     def _finish(self, *, is_on_purpose: bool) -> None:
         """Wait for the running records, commit, and leave the group."""
         logger.info("stopping after the running records")
+        slow_from_s = monotonic_s() + SYNC_S  # A quick stop needs no second rebalance.
         while any(monotonic_s() < job.deadline_s + GRACE_S_MIN for job in self._handlers.running):
+            if is_on_purpose and monotonic_s() > slow_from_s:
+                self._member.unsubscribe()  # Others take the partitions in which nothing runs.
             with suppress(ClientError):
                 self._step()
         self._brokers.retry_s = self._brokers.timeout_s if is_on_purpose else 0
@@ -135,6 +145,8 @@ class OrderedWorker:
             partition.batches.append(fetched)
             partition.size_bytes += fetched.size_bytes
             self._limit_buffer(partition)
+        elif isinstance(fetched, End):
+            partition.has_fetched_end = True
         elif isinstance(fetched, Lost | SuspectedTruncation):
             partition.doubt = fetched
             self._fetcher.drop(partition.key)
@@ -153,29 +165,73 @@ class OrderedWorker:
         self._fetcher.set_paused(partition.key, is_paused=is_full)
 
     def _start_turns(self) -> None:
-        # An overdue call may be from before this worker joined again.
-        busy = {each.key for each in self._handlers.running if isinstance(each, Partition)}
-        for partition in sorted(self._partitions.values(), key=lambda each: each.delayed_until_s):
-            if partition.key in busy or not self._may_run(partition):
-                continue
-            if partition.rejection is not None:
-                self._fail(partition, partition.rejection)
-            elif self._handlers.free_count and partition.unpack():
+        planned = self._plan_turns()
+        if self._is_synced and not all(each.is_turn_announced() for each in planned):
+            self._sync()
+        for partition in planned:
+            if partition.is_turn_announced() and self._may_run(partition):
                 partition.begin_turn()
                 self._handlers.start(partition)
+            else:
+                partition.cancel_turn()
+
+    def _plan_turns(self) -> list[Partition]:
+        """Give up the rejected records, and return a partition for each free thread."""
+        # An overdue call may be from before this worker joined again.
+        running = [each for each in self._handlers.running if isinstance(each, Partition)]
+        busy = {each.key for each in running}
+        planned: list[Partition] = []
+        for partition in sorted(self._partitions.values(), key=lambda each: each.delayed_until_s):
+            if partition.key in busy:
+                continue
+            if self._is_skipped(partition):
+                partition.skip()
+            if not self._may_run(partition):
+                continue
+            # Suspects run one at a time, so that the innocent ones can finish.
+            must_wait = partition.is_suspect and any(each.is_suspect for each in running + planned)
+            has_thread = len(planned) < self._handlers.free_count
+            if partition.rejection is not None:
+                self._fail(partition, partition.rejection)
+            elif has_thread and not must_wait and partition.unpack() and partition.plan_turn():
+                planned.append(partition)
             self._limit_buffer(partition)
+        return planned
+
+    def _is_skipped(self, partition: Partition) -> bool:
+        return (
+            partition.holdup.is_held
+            and Skip(*partition.key, partition.position[0], partition.hold_id) in self._skips
+        )
+
+    def _read_skips(self) -> None:
+        is_held = any(each.holdup.is_held for each in self._partitions.values())
+        if is_held and monotonic_s() >= self._skips_due_s:
+            try:
+                with until(monotonic_s() + RETRY_S):
+                    self._skips = requested_skips(self._brokers, self._queue.group)
+            except ClientError as error:
+                logger.info("can't read the requests to skip a record: %s", error)
+            self._skips_due_s = monotonic_s() + SKIPS_S
 
     def _may_run(self, partition: Partition) -> bool:
         return (
             partition.place in self._member.assigned
             and partition.delayed_until_s <= monotonic_s() < self._member.lease_end_s
+            and not partition.is_early(partition.holdup.due_ms)
             and not self._should_stop()
         )
 
     def _fail(self, partition: Partition, error: BaseException) -> None:
+        if isinstance(error, Retry):
+            logger.info("job %s and its partition wait for %g s", partition, error.after_s)
+            self._sync_due_s = 0.0  # Only the commit keeps the time through a crash.
+            return partition.postpone(error.after_s)
         # Users who may only describe the group see this. The error's text could quote the record.
         problem = f"attempt {partition.attempt} failed with {type(error).__name__}"
-        if isinstance(error, Reject):
+        if isinstance(error, InvalidValue):
+            problem = "the value does not fit the model or schema of the worker"
+        elif isinstance(error, Reject):
             try:
                 return self._give_up(partition, error)
             except ClientError as refusal:
@@ -212,7 +268,9 @@ class OrderedWorker:
                 elif partition.doubt is not None and not partition.unpack():
                     self._check_position(partition)
             self._open_assigned()
-            self._is_empty = not self._handlers.running and self._is_done()
+            self._read_skips()
+            has_records = any(each.records for each in self._partitions.values())
+            self._is_empty = not (has_records or self._handlers.running) and self._is_done()
             self._is_synced = True
         except ClientError as error:
             # A broker that starts or stops may refuse a login for a moment.
@@ -230,7 +288,7 @@ class OrderedWorker:
         if commits := self._uncommitted():
             self._member.commit(
                 {each.place: commit for each, commit in commits.items()},
-                {each.place: each.failure.exception for each in commits if each.holdup.failures},
+                {each.place: each.failure.exception for each in commits if each.holdup.problem},
             )
             for partition, commit in commits.items():
                 partition.stored = commit
@@ -243,6 +301,7 @@ class OrderedWorker:
             holdup = partition.holdup._replace(presence=self._presence(partition))
             if partition in self._handlers.overdue:
                 holdup = holdup._replace(problem=OVERDUE)
+            holdup = holdup._replace(hold_id=partition.hold_id if holdup.is_held else 0)
             commit = Commit(offset, str(holdup), epoch)
             is_due = commit != partition.stored or monotonic_s() >= partition.refresh_due_s
             if offset >= 0 and is_due:
@@ -257,7 +316,8 @@ class OrderedWorker:
             return Presence.HANGING
         if running_s > holdups.STILL_S:
             return Presence.LONG_JOB
-        return Presence.WORKING if partition.place in self._member.assigned else Presence.LEFT
+        is_kept = partition.place in self._member.assigned or partition in self._handlers.running
+        return Presence.WORKING if is_kept else Presence.LEFT
 
     def _open_assigned(self) -> None:
         new = self._member.assigned - {each.place for each in self._partitions.values()}
@@ -274,8 +334,13 @@ class OrderedWorker:
                     topic_id,
                     commits.get(key, Commit(EARLIEST, "")),
                     is_retry=key.topic in self._queue.retry_topics,
+                    skips_waiting=skips_waiting(self._brokers.cluster_id),
                     should_stop=self._should_stop,
                 )
+                self._skips_due_s = 0.0
+                if partition.is_suspect:
+                    place = f"{key}@{partition.position[0]}"
+                    logger.warning("job %s may kill workers: %s", place, partition.holdup.problem)
                 offset, epoch = partition.position
                 self._fetcher.seek(key, offset, topic_id, epoch=epoch)
 

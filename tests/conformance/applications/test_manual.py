@@ -310,9 +310,9 @@ def test_the_ordered_worker(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
     with raftlog.Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         admin.create_topic("events")
-        admin.produce("events", ["on"])
+        admin.produce("events", [{"state": "on"}])
     names = {"apply": lambda _: signal.raise_signal(signal.SIGTERM), "raftlog": raftlog}
-    run_example(guide, "ordered=True", cluster, names)
+    run_example(guide, "ordered=True", cluster, {**names, "Event": dict})
     assert cluster.committed("devices") == {("events", 0): 1}
 
 

@@ -138,6 +138,7 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
 }
 ELSEWHERE = {
     "up": "runs until it is stopped: test_cli.py reads its events",
+    "groups skip-record": "needs an ordered worker: test_ordered.py",
     "start": "is one node, whose output is its log",
     **dict.fromkeys(
         ("groups retry-dead-letters", "groups dismiss-dead-letters"),
