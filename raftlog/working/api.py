@@ -42,6 +42,7 @@ def work(
     threads: int = 1,
     time_limit_s: float = 1800,
     value_type: Any = None,
+    hold_invalid: bool = False,
     registry: str | None = None,
     until_empty: bool = False,
     stop: threading.Event | None = None,
@@ -77,6 +78,8 @@ def work(
         value_type: Decode the JSON of each value into the record's `data`, as `dict`, a dataclass,
             a pydantic model or another type that msgspec knows. `str` takes any UTF-8 text. A job
             that does not fit is rejected.
+        hold_invalid: With `ordered`, a well-formed record that does not fit `value_type` is not
+            rejected. It holds up its partition until a newer worker reads it, or you skip it.
         registry: As for `Admin.consume`. The record's `data` has the decoded value.
         until_empty: Return when each job is done or a dead letter, so also wait for retries. A
             topic that does not exist is empty.
@@ -101,7 +104,13 @@ def work(
     limit_s = seconds_of(time_limit_s, "time_limit_s", minimum=0.001, maximum=1_000_000)
     if stop is not None and not hasattr(stop, "is_set"):
         raise InvalidArgument(f"stop must be a threading.Event, not {type(stop).__name__}")
-    decoding = Decoding(value_type, None if registry is None else one_name(registry, "registry"))
+    if hold_invalid and not ordered:
+        raise InvalidArgument("hold_invalid needs ordered=True: a queue has no order to keep")
+    decoding = Decoding(
+        value_type,
+        None if registry is None else one_name(registry, "registry"),
+        hold_invalid=hold_invalid,
+    )
     servers, config = cluster_of_call(bootstrap_servers, client_config)
     setup_type = OrderedGroup if ordered else GroupSetup
     setup = setup_type(servers, client_config=config, timeout_s=timeout_s)
