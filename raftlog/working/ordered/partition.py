@@ -38,6 +38,7 @@ FIRST_PAUSE_S: Final = 0.5
 PAUSE_S_MAX: Final = 30.0
 SKIPPED_PAUSE_S: Final = 0.01  # In a test, a record that always fails must not take a whole core.
 WORKER_DIED: Final = "its worker died or was cut off"
+MAY_BE_INNOCENT: Final = "Unless that number keeps growing, another record may be the cause"
 
 
 class Partition(Job):
@@ -81,7 +82,7 @@ class Partition(Job):
         if self.holdup.presence != Presence.LEFT or self.is_suspect:
             self._search = CrashSearch(singles=max(SINGLES_MIN, self.holdup.turn_size))
         if self.holdup.presence != Presence.LEFT and self.holdup.turn_size == 1:
-            self.hold_up(f"{WORKER_DIED} in attempt {self.holdup.failures + 1}")
+            self.hold_up(f"{WORKER_DIED} in attempt {self.holdup.failures + 1}. {MAY_BE_INNOCENT}")
         self.cancel_turn()
 
     @property

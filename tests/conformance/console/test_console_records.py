@@ -214,5 +214,8 @@ def test_a_dead_letter_is_decoded(
     write(cli, topic, registered(registry, f"{topic}-value", CHAIN) + b"\0")
     servers = cli.cluster.bootstrap_servers
     work(topic, refuse, group=topic, ordered=True, until_empty=True, bootstrap_servers=servers)
+    assert "overwrite newer state" in browser.get(f"/groups/{topic}/deliveries").text
+    write(cli, topic, b"unread")
+    assert "and start the producers again" in browser.get(f"/topics/{topic}/partitions").text
     page = html.unescape(browser.get(f"/groups/{topic}/deliveries").text)
     assert re.search(r'{"next": ?null}', page)
