@@ -13,6 +13,7 @@ Requests
     brokers.py          sends each request to the right broker, and retries it
     wire.py             one blocking connection
     deadlines.py        one deadline for all the waits of a call
+    topic_changes.py    when this process last changed a topic
     kafka_releases.py   which release of Kafka a request needs, for errors
     async_brokers.py    the client for programs with an event loop
     lookups.py          the requests and responses that both clients use

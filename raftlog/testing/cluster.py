@@ -16,6 +16,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, TypeVar, Unpack
 
+from raftlog.client.topic_changes import TopicChanges
 from raftlog.config.types import text_of
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import NO_NODE, NodeId, Offset, TopicPartition, format_uuid
@@ -594,6 +595,7 @@ class Cluster:
             ],
         }
         self.call(create_topic(topic, self._faults.reachable_nodes, self._faults.requests.recorder))
+        TopicChanges.note()
 
     @property
     def running_nodes(self) -> list[Node]:

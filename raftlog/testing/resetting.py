@@ -17,6 +17,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from raftlog.client.topic_changes import TopicChanges
 from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decide
 from raftlog.core.coordinators.transactions.transaction import Producer, State
@@ -78,6 +79,7 @@ async def change_metadata(nodes: Sequence[Node], decide: Decide) -> None:
         for node in nodes
     )
     await asyncio.gather(*waiting)
+    TopicChanges.note()
 
 
 def _groups_with_members(nodes: Sequence[Node]) -> Iterator[str]:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, InvalidArgument, Refused, as_invalid_argument
+from raftlog.client.topic_changes import TopicChanges
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.text.numbers import config_value
@@ -271,6 +272,7 @@ def alter_configs(
             )
         except ClientError as error:
             outcomes |= dict.fromkeys(chosen, error)
+    TopicChanges.note()
     return outcomes
 
 

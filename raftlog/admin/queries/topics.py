@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import AlreadyExists, ClientError, NotFound, Refused, errors_about
+from raftlog.client.topic_changes import TopicChanges
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import FIXED_PARTITIONS, TopicId, TopicPartition
@@ -186,6 +187,7 @@ def _change(
         _wait_until_shown(
             brokers, [name for name, problem in outcomes.items() if problem is None], is_shown
         )
+        TopicChanges.note()
     return outcomes
 
 
