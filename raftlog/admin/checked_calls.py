@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import inspect
 import operator
 from collections.abc import Callable
 from typing import Any, Final
@@ -32,6 +33,8 @@ def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(method)
     def call(*args: Any, **keywords: Any) -> Any:
+        if not keywords:
+            return method(*map(plain_integer, args))
         for name, value in keywords.items():
             if name in flags and not isinstance(value, bool):
                 raise InvalidArgument(f"{name} must be True or False, not {type(value).__name__}")
@@ -42,7 +45,12 @@ def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
             **{name: plain_integer(value) for name, value in keywords.items()},
         )
 
-    return call
+    @functools.wraps(method)
+    async def awaited_call(*args: Any, **keywords: Any) -> Any:
+        return await call(*args, **keywords)
+
+    # Mocks and frameworks ask whether a method is a coroutine function.
+    return awaited_call if inspect.iscoroutinefunction(method) else call
 
 
 def plain_integer(value: object) -> object:

@@ -2,9 +2,9 @@
 
 Start in admin.py. Nothing here prints: problems go to callbacks.
 
-admin.py              `Admin.produce` and `Admin.consume`
+admin.py              `Admin.produce`, `aproduce` and `consume`
 producing.py          the steps that `Admin.produce` and `raftlog produce` share
-kept_producers.py     keeps the producers of `Admin.produce` between calls
+kept_producers.py     keeps the producers of `Admin.produce` for files and generators
 kept_schemas.py       keeps its registries and schemas
 consuming.py          the steps that `Admin.consume` and `raftlog consume` share
 record.py             the public `Record`
@@ -13,6 +13,7 @@ delivery_problems.py  explains why records are not delivered
 identity.py           tells whether a topic is still the log of a stored position
 
 sending/              sends records with librdkafka, with or without transactions
+publishing/           sends the lists of concurrent calls in shared batches
 reading/              reads records, alone or in a consumer group
 fetching/             fetches batches from the leaders, and unpacks them
 share_groups/         reads and acknowledges records in a share group

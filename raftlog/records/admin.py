@@ -7,20 +7,27 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
-from dataclasses import dataclass
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import (
+    AbstractContextManager,
+    ExitStack,
+    closing,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from raftlog.admin.arguments import Names, names_of, one_name
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.admin.connected import Connected
 from raftlog.client.brokers import Brokers
 from raftlog.client.deadlines import TimeLimit
-from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
+from raftlog.client.errors import ClientError, Interrupted, InvalidArgument, Refused
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
@@ -30,12 +37,16 @@ from raftlog.text.spelling import as_keyword
 
 from .consuming import LIBRARY, ConsumeOptions, Consumption, Decode
 from .delivery_problems import ends_sending, error_of_kind
-from .kept_producers import KeptProducers, layout_of
+from .kept_producers import KeptProducers
 from .kept_schemas import KeptSchemas
 from .producing import ProduceOptions, with_original_topic
+from .publishing.lists import PART_RECORDS_MAX, ListSender
+from .publishing.outgoing import Conversion, import_encoders
+from .publishing.publisher import Call, Publisher
+from .publishing.waiting import Blocking, InLoop, may_block, run_blocking
 from .reading.iterator import RecordIterator
 from .reading.reader import Events
-from .record import ConsumedRecord, Record, Structured, is_structured, record_of
+from .record import ConsumedRecord, Record, Structured, record_of
 from .record_file import RecordFile, check_file, reading
 from .schemas.registry_access import open_registry
 from .sending.placement import Placement
@@ -49,6 +60,7 @@ if TYPE_CHECKING:
 
     from .schemas.registry import SchemaRegistry
 
+OPTIONS_MAX: Final = 1000
 PROGRESS_EVERY_S: Final = 1.0
 
 
@@ -57,8 +69,8 @@ class Produced:
     """The result of `produce`.
 
     `count` is the number of records that were written. `end_offsets` has, for each partition, the
-    offset after the last one. `rejected` counts the lines that went to the `rejects` of a
-    RecordFile.
+    offset after the last one. A partition is missing if that offset was lost in a broker's failure.
+    `rejected` counts the lines that went to the `rejects` of a RecordFile.
     """
 
     count: int
@@ -75,6 +87,8 @@ class RecordAdmin(Connected):
     def _use(self, session: Session, brokers: Brokers | None = None) -> None:
         super()._use(session, brokers)
         self._producers = KeptProducers()
+        self._publisher = Publisher(self._brokers, _warn)
+        self._known_options: dict[tuple[object, ...], ProduceOptions] = {}
         self._expiry_watch = ExpiryWatch()
         # A forked child must neither use nor close the connections and threads of its parent.
         self._schemas_by_process: dict[int, KeptSchemas] = {}
@@ -103,7 +117,8 @@ class RecordAdmin(Connected):
 
         The producer is idempotent, so it writes no record twice and keeps their order in each
         partition. It is kept for later calls until `close`, unless it is transactional. Calls that
-        run at the same time take turns with a few producers, and can't fail each other.
+        run at the same time share batches if their records are short lists. Each has its own
+        result, and a bad record fails no other call.
 
         At the first failure, it takes no more records, waits for those that are in flight, and
         raises. Records that were written by then stay, unless their transaction is aborted. An
@@ -116,7 +131,8 @@ class RecordAdmin(Connected):
             topic: The name of an existing topic.
             records: A list, a generator of any length, or a RecordFile. An item that is not a
                 `Record` is the value of a record without a key. A record that was read from a topic
-                keeps its partition if this topic has it. Otherwise its key chooses one.
+                keeps its partition if this topic has it. Otherwise its key chooses one. So does
+                the key of a worker's job, if this topic has more partitions than the job's.
             compression: `none`, `gzip`, `snappy`, `lz4` or `zstd`.
             acks: 1 waits only for the leader, and 0 for nothing. Both may lose records, or write
                 them twice.
@@ -145,24 +161,126 @@ class RecordAdmin(Connected):
             Unreachable: A record was not acknowledged within `delivery_timeout_s`.
             ClientError: The cluster has refused a record, or a record does not fit its schema.
         """
-        _check_produce_types(records, schema, rate, delivery_timeout_s)
-        options = ProduceOptions(
-            spell=as_keyword,
-            topic=one_name(topic, "topic"),
-            compression=compression,
-            acks=acks,
-            partitioner=partitioner,
+        if type(records) is not list:
+            _check_iterable(records)
+        options = self._options(
+            topic, compression, acks, partitioner, registry, schema, delivery_timeout_s
+        )
+        is_plain = transactional_id is None and transaction_size is None and rate is None
+        is_short = isinstance(records, (list, tuple)) and len(records) <= PART_RECORDS_MAX
+        if is_plain and is_short and progress is None and may_block():
+            call = Call(self._publisher, options, Blocking(), delivery_timeout_s)
+            return run_blocking(self._produce_shared(call, records))
+
+        _check_rate(rate)
+        options = replace(
+            options,
             transactional_id=transactional_id,
             transaction_size=transaction_size,
-            delivery_timeout_s=delivery_timeout_s or DELIVERY_TIMEOUT_S_DEFAULT,
-            registry=registry,
-            schema=None if schema is None else Path(schema),
             has_rejects=isinstance(records, RecordFile) and records.rejects is not None,
         )
         options.check(self._session)
         limit = TimeLimit(delivery_timeout_s or math.inf)
-        layout = limit.run(partial(layout_of, self._brokers, topic))
-        session = limit.run(self._brokers.live_session)
+        try:
+            return self._produce_alone(options, records, limit, rate=rate, progress=progress)
+        except Refused:
+            self._publisher.topics.forget_limits(topic)
+            raise
+
+    async def aproduce(
+        self,
+        topic: str,
+        records: Iterable[Record | bytes | str | Structured],
+        *,
+        compression: str = "none",
+        acks: Literal["all", 1, 0] = "all",
+        partitioner: str | None = None,
+        registry: str | None = None,
+        schema: str | os.PathLike[str] | None = None,
+        delivery_timeout_s: float | None = None,
+    ) -> Produced:
+        """Write records like `produce`, without blocking the event loop or holding a thread.
+
+        Concurrent calls share batches, also from several loops. Each has its own deadline and
+        result. Cancelling ends a call at once, but the records that are on their way may still be
+        written. For files and transactions, run `produce` in a thread.
+
+        Args:
+            topic: The name of an existing topic.
+            records: A list, or another iterable that does not block. See `produce` for its items.
+            compression: As for `produce`.
+            acks: As for `produce`.
+            partitioner: As for `produce`.
+            registry: As for `produce`.
+            schema: As for `produce`.
+            delivery_timeout_s: As for `produce`.
+
+        Raises:
+            InvalidArgument: An argument or a record is not valid.
+            NotFound: The topic does not exist.
+            Unreachable: A record was not acknowledged within `delivery_timeout_s`.
+            ClientError: The cluster has refused a record, or a record does not fit its schema.
+        """
+        if type(records) is not list:
+            _check_iterable(records)
+        options = self._options(
+            topic, compression, acks, partitioner, registry, schema, delivery_timeout_s
+        )
+        call = Call(self._publisher, options, InLoop(), delivery_timeout_s)
+        if not self._publisher.lookups.answer(import_encoders, -math.inf):
+            await call.look_up(import_encoders, import_encoders, since_s=-math.inf)
+        return await self._produce_shared(call, records)
+
+    def _options(self, *arguments: Any) -> ProduceOptions:
+        """Return the result of `_checked_options`. Keeping it saves a tenth of a call's time."""
+        key = (*arguments, *map(type, arguments))  # True is equal to 1, but is not valid.
+        try:
+            return self._known_options[key]
+        except (KeyError, TypeError):  # A wrong argument may be unhashable.
+            pass
+        options = _checked_options(self._session, *arguments)
+        if len(self._known_options) >= OPTIONS_MAX:
+            self._known_options.clear()
+        with suppress(TypeError):
+            self._known_options[key] = options
+        return options
+
+    async def _produce_shared(self, call: Call, records: Iterable[object] | RecordFile) -> Produced:
+        if isinstance(records, RecordFile):
+            raise InvalidArgument(
+                "reading a RecordFile would block the event loop; "
+                "use asyncio.to_thread(admin.produce, topic, file)"
+            )
+        schemas = None if call.options.registry is None else self._schemas
+        sender = ListSender(call, schemas, self._expiry_watch)
+        try:
+            await sender.send_all(records)
+        except ClientError:
+            raise
+        except Exception:
+            with as_client_errors():  # Its import is too slow for an event loop's usual path.
+                raise
+        end_offsets = {} if call.options.acks == 0 else dict(sorted(sender.end_offsets.items()))
+        return Produced(count=sender.acknowledged, end_offsets=end_offsets)
+
+    def _produce_alone(
+        self,
+        options: ProduceOptions,
+        records: Iterable[object] | RecordFile,
+        limit: TimeLimit,
+        *,
+        rate: float | None,
+        progress: OnProgress | None,
+    ) -> Produced:
+        """Send records with a producer that no other call uses meanwhile."""
+        topic = options.topic
+        registry = options.registry
+        if isinstance(records, RecordFile):
+            self._publisher.topics.forget_limits(topic)
+        target = limit.run(partial(self._publisher.topics.ask, topic))
+        session = target.session
+        # The input may take any time before it needs a lookup, so this call has no deadline.
+        conversion = Conversion(Call(self._publisher, options, Blocking(), limit_s=None), target)
         report: OnProgress = progress or (lambda _: None)
 
         def warn(line: str) -> None:
@@ -171,7 +289,7 @@ class RecordAdmin(Connected):
         if isinstance(records, RecordFile):
             with as_client_errors():
                 check_file(records, options, self._brokers, self._open_registry)
-        with _opened(records, layout.leader_epochs, warn) as (given, rejects), ExitStack() as stack:
+        with _opened(records, conversion, warn) as (given, rejects), ExitStack() as stack:
             original = ""
             if registry is not None and isinstance(records, RecordFile):
                 original, given = with_original_topic(given)
@@ -185,12 +303,10 @@ class RecordAdmin(Connected):
                         source, schemas, original=original, rejects=rejects, note=warn, warn=warn
                     )
                 elif registry is not None:
-                    outgoing = self._schemas.encode(
-                        source, self._brokers, session, options, layout, limit
-                    )
+                    outgoing = self._schemas.encode(source, self._brokers, target, options, limit)
                 limit.run(lambda: stack.enter_context(self._producers.turn()))
-                borrow = partial(self._producers.borrow, session, options, layout)
-                producer = limit.run(lambda: stack.enter_context(borrow(warn=Events().warn)))
+                borrow = partial(self._producers.borrow, target, options)
+                producer = limit.run(lambda: stack.enter_context(borrow(warn=_warn)))
             if isinstance(records, Placement):  # The rows of a table arrive in this form.
                 outgoing = records.placed(outgoing, session, producer, topic)
             sender = limit.run(
@@ -201,7 +317,7 @@ class RecordAdmin(Connected):
             sender.warn_of_expiry = warn_program if progress is None else warn
             source.send_with(sender, outgoing, report, rate=rate, has_rejects=rejects is not None)
 
-        end_offsets = {} if acks == 0 else dict(sorted(sender.end_offsets.items()))
+        end_offsets = {} if options.acks == 0 else dict(sorted(sender.end_offsets.items()))
         return Produced(
             count=sender.acknowledged,
             end_offsets=end_offsets,
@@ -308,6 +424,7 @@ class RecordAdmin(Connected):
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
         self._producers.close()
+        self._publisher.close()
         self._schemas_by_process.pop(os.getpid(), KeptSchemas()).close()
         super().close()
 
@@ -326,10 +443,44 @@ class RecordAdmin(Connected):
         return open_registry(self._brokers.live_session(), one_name(url, "registry"), start=start)
 
 
-def _check_produce_types(
-    records: object, schema: object, rate: object, delivery_timeout_s: object
-) -> None:
-    """Check the arguments that the command's parser checks for it. Raises InvalidArgument."""
+def _checked_options(
+    session: Session,
+    topic: str,
+    compression: str,
+    acks: str | int,
+    partitioner: str | None,
+    registry: str | None,
+    schema: str | os.PathLike[str] | None,
+    delivery_timeout_s: float | None,
+) -> ProduceOptions:
+    """Check the arguments that `produce` and `aproduce` share. Raises InvalidArgument."""
+    if schema is not None and not isinstance(schema, str | os.PathLike):
+        raise InvalidArgument(f"schema must be the path of a file, not {type(schema).__name__}")
+    if delivery_timeout_s is not None:
+        seconds_of(delivery_timeout_s, "delivery_timeout_s", minimum=1, maximum=1_000_000)
+    options = ProduceOptions(
+        spell=as_keyword,
+        topic=one_name(topic, "topic"),
+        compression=compression,
+        acks=acks,
+        partitioner=partitioner,
+        delivery_timeout_s=delivery_timeout_s or DELIVERY_TIMEOUT_S_DEFAULT,
+        registry=registry,
+        schema=None if schema is None else Path(schema),
+    )
+    options.check(session)
+    return options
+
+
+def _check_rate(rate: object) -> None:
+    is_in_range = isinstance(rate, int | float) and 0.001 <= rate <= 1e12
+    if rate is not None and (isinstance(rate, bool) or not is_in_range):
+        raise InvalidArgument(
+            f"rate must be a number of records per second from 0.001 to 1e12, not {rate!r}"
+        )
+
+
+def _check_iterable(records: object) -> None:
     if hasattr(type(records), "columns") and hasattr(type(records), "shape"):
         raise InvalidArgument(
             f"records must not be a {type(records).__name__}, whose items are its columns; "
@@ -341,24 +492,15 @@ def _check_produce_types(
             "records must be a list, another iterable of records or a RecordFile, "
             f"not {type(records).__name__}"
         )
-    if not isinstance(schema, str | os.PathLike | None):
-        raise InvalidArgument(f"schema must be the path of a file, not {type(schema).__name__}")
-    if delivery_timeout_s is not None:
-        seconds_of(delivery_timeout_s, "delivery_timeout_s", minimum=1, maximum=1_000_000)
-    is_in_range = isinstance(rate, int | float) and 0.001 <= rate <= 1e12
-    if rate is not None and (isinstance(rate, bool) or not is_in_range):
-        raise InvalidArgument(
-            f"rate must be a number of records per second from 0.001 to 1e12, not {rate!r}"
-        )
 
 
 def _opened(
-    records: Iterable[object] | RecordFile, partitions: Container[int], warn: Callable[[str], None]
+    records: Iterable[object] | RecordFile, conversion: Conversion, warn: Callable[[str], None]
 ) -> AbstractContextManager[tuple[Iterable[lines.Record], Rejects | None]]:
     """Return a context with the records to send, and the file for those that are refused."""
     if isinstance(records, RecordFile):
         return reading(records, warn)
-    return nullcontext((_all_outgoing(records, partitions), None))
+    return nullcontext((conversion.all_outgoing(records), None))
 
 
 class _Source:
@@ -432,35 +574,8 @@ class _Source:
         report(Progress(sender.counts, completed=sender.acknowledged, total=sender.sent))
 
 
-def _all_outgoing(records: Iterable[object], partitions: Container[int]) -> Iterator[lines.Record]:
-    for number, record in enumerate(records, 1):
-        yield _outgoing(record, number, partitions)
-
-
-def _outgoing(record: object, number: int, partitions: Container[int]) -> lines.Record:
-    if isinstance(record, lines.Record):  # The rows of a table arrive in this form.
-        return record
-    if isinstance(record, (bytes, bytearray, memoryview, str)) or is_structured(record):
-        record = Record(record)
-    if not isinstance(record, Record):
-        raise InvalidArgument(
-            f"record {number} must be a Record, bytes, a string, a dict, a dataclass or a "
-            f"pydantic model, not {type(record).__name__}; a single record needs a list around it"
-        )
-    if record.timestamp_ms is not None and record.timestamp_ms <= lines.NOW:
-        raise InvalidArgument(
-            f"record {number}: librdkafka can't send the timestamp {record.timestamp_ms}"
-        )
-    if any("\0" in name for name, _ in record.headers):
-        raise InvalidArgument(
-            f"record {number}: librdkafka can't send a header with a zero byte in its name"
-        )
-    partition = lines.ANY_PARTITION if record.partition is None else record.partition
-    if record.topic is not None and partition not in partitions:
-        partition = lines.ANY_PARTITION  # It was read from a topic with more partitions.
-    return lines.Record(
-        record.key, record.value, list(record.headers), partition, record.timestamp_ms or lines.NOW
-    )
+def _warn(text: str) -> None:
+    Events().warn(text)
 
 
 def _read(

@@ -2,28 +2,26 @@
 
 A new producer needs connections and a producer id, whose state the brokers keep for a day.
 
-A producer serves one call at a time. If calls shared its batches, a broker would refuse the records
-of one call because of a bad record of another.
+These producers serve one call at a time: a file, a generator, a long list or a transaction. Other
+calls share their batches: see publishing/.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
-from raftlog.admin.queries.partitions import Choice, choose_partitions
-from raftlog.client.brokers import Brokers
 from raftlog.client.deadlines import limited
-from raftlog.client.session import Session
 from raftlog.system.clocks import monotonic_s
 from raftlog.system.descriptors import after_fork
 
 from .producing import ProduceOptions
 from .sending.producers import has_topic
+from .sending.topics import Layout, Topic
 
 if TYPE_CHECKING:
     from confluent_kafka import Producer
@@ -32,23 +30,6 @@ if TYPE_CHECKING:
 PRODUCERS_MAX: Final = 4
 TURN_S_MAX: Final = 1.0  # A longer call no longer counts: it may never end, or wait for another.
 IDLE_S_MAX: Final = 300.0  # The next call closes a producer that was not used for this long.
-
-
-class Layout(NamedTuple):
-    """A value that changes with a topic's id, partitions and leaders."""
-
-    topic_id: object
-    leader_epochs: dict[int, int]  # By partition.
-
-
-def layout_of(brokers: Brokers, topic: str) -> Layout:
-    """Ask the cluster for the layout of a topic. Raises NotFound."""
-    metadata = brokers.retry(lambda: brokers.metadata([topic]))
-    choose_partitions(metadata, [Choice(topic, None)])
-    (found,) = metadata.topics
-    return Layout(
-        found.topic_id, {each.partition_index: each.leader_epoch for each in found.partitions}
-    )
 
 
 @dataclass
@@ -103,15 +84,16 @@ class KeptProducers:
     @contextmanager
     def borrow(
         self,
-        session: Session,
+        target: Topic,
         options: ProduceOptions,
-        layout: Layout,
         *,
         warn: Callable[[str], None],
     ) -> Iterator[Producer]:
         """Yield a producer. After an error it is not kept, because it may still hold records."""
         topic = options.topic
-        settings = (session, options.producer_settings)
+        session = target.session
+        layout = target.layout
+        settings = (session, options.producer_settings, target.batch_bytes_max)
         with self._lock:
             idle = self._idle
             # librdkafka would notice new partitions only after minutes, and misplace keys.
@@ -124,7 +106,11 @@ class KeptProducers:
             kept = next((each for each in idle if each.settings == settings), None)
             if kept is not None:
                 idle.remove(kept)
-        kept = kept or _Kept(options.open_producer(session, warn=warn), settings)
+        if kept is None:
+            opened = options.open_producer(
+                session, warn=warn, batch_bytes_max=target.batch_bytes_max
+            )
+            kept = _Kept(opened, settings)
         if topic not in kept.layouts:
             # The result is not needed, but the request makes the producer ready 0.5 s sooner.
             has_topic(kept.producer, topic, timeout_s=session.timeout_s)
@@ -139,14 +125,18 @@ class KeptProducers:
                 del idle[PRODUCERS_MAX:]
 
     def leave_to_parent(self) -> None:
-        """Leak the producers in a forked child. Closing one would wait for the parent's threads."""
-        if self._idle:
-            import ctypes
-
-            ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._idle))
+        leak(self._idle)
         self._idle = []
         self._turn_ends_s = []
         self._lock = threading.Condition()
+
+
+def leak(producers: Sequence[object]) -> None:
+    """Leak producers in a forked child. Closing one would wait for the parent's threads."""
+    if producers:
+        import ctypes
+
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(producers))
 
 
 _all: Final[WeakSet[KeptProducers]] = WeakSet()

@@ -29,6 +29,7 @@ from raftlog.system.clocks import monotonic_s
 
 from .producing import ProduceOptions
 from .schemas.registry_access import LOCAL, open_registry
+from .sending.topics import Topic
 from .text.lines import Record
 
 if TYPE_CHECKING:
@@ -100,25 +101,29 @@ class KeptSchemas:
         self,
         records: Iterable[Record],
         brokers: Brokers,
-        session: Session,
+        topic: Topic,
         options: ProduceOptions,
-        layout: object,
         limit: TimeLimit,
     ) -> Iterator[Record]:
         """Return the records, encoded with their schemas. Raises ClientError, RaftlogError."""
+
+        def find(*, is_newest: bool) -> Encode:
+            return limit.run(partial(self.encoder, brokers, topic, options, is_newest=is_newest))
+
+        return _encoded(records, find(is_newest=False), partial(find, is_newest=True))
+
+    def encoder(
+        self, brokers: Brokers, topic: Topic, options: ProduceOptions, *, is_newest: bool
+    ) -> Encode:
+        """Return the function that encodes records. With `is_newest`, ask the registry anyway."""
         with needed_for("a schema registry", extra="registry"):
             from .schemas.registry import schema_in
 
         schema = None if options.schema is None else schema_in(options.schema, ARGUMENT)
-        end = limit.run(partial(self._schemas_end, brokers))
-        need = _Need(str(options.registry), options.topic, schema, layout, end)
+        end = self._schemas_end(brokers)
+        need = _Need(str(options.registry), options.topic, schema, topic.layout, end)
         kept_s = LOCAL_KEPT_S if need.url == LOCAL and end is not None else KEPT_S
-
-        def find(since_s: float) -> Encode:
-            return limit.run(partial(self._encoder, session, need, since_s))
-
-        called_s = monotonic_s()
-        return _encoded(records, find(called_s - kept_s), partial(find, called_s))
+        return self._encoder(topic.session, need, monotonic_s() - (0 if is_newest else kept_s))
 
     def _schemas_end(self, brokers: Brokers) -> int | None:
         """Return the end offset of `_schemas`, or None if it is missing, hidden or offline."""

@@ -10,7 +10,7 @@ command creates a missing topic.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
@@ -40,15 +40,15 @@ class ProduceOptions:
 
     spell: Spelling
     topic: str
-    compression: str
-    acks: str | int
-    partitioner: str | None
-    transactional_id: str | None
-    transaction_size: int | None
+    compression: str = "none"
+    acks: str | int = "all"
+    partitioner: str | None = None
+    transactional_id: str | None = None
+    transaction_size: int | None = None
     delivery_timeout_s: float
-    registry: str | None
-    schema: Path | None
-    has_rejects: bool
+    registry: str | None = None
+    schema: Path | None = None
+    has_rejects: bool = False
 
     def check(self, session: Session) -> None:
         """Raise InvalidArgument if a field has a wrong value, or contradicts another one."""
@@ -126,7 +126,8 @@ class ProduceOptions:
         *,
         warn: Callable[[str], None],
         lingers: bool = True,
-        batch_bytes_max: int = 0,
+        batch_bytes_max: int,
+        overrides: Mapping[str, object] | None = None,
     ) -> Producer:
         """Return a producer. `warn` gets the client properties that it ignores."""
         return open_producer(
@@ -137,6 +138,7 @@ class ProduceOptions:
             transactional_id=self.transactional_id,
             lingers=lingers,
             batch_bytes_max=batch_bytes_max,
+            overrides=overrides,
             partitioner=self.partitioner,
             warn=warn,
         )

@@ -20,6 +20,7 @@ FORKING = """
 import os, sys, raftlog
 admin = raftlog.Admin(sys.argv[1], timeout_s=60)
 admin.produce("forked", ["first"])
+admin.produce("forked", iter(["alone"]))
 child = os.fork()
 admin.produce("forked", ["next"])
 assert not child or os.waitpid(child, 0)[1] == 0
@@ -61,7 +62,7 @@ def test_each_thread_gets_its_own_results_and_errors(
     def send(number: int) -> int | None:
         try:
             record = Record(str(number), key=str(number) if number % 20 else None)
-            return admin.produce("keyed", [record]).end_offsets[0] - 1
+            return admin.produce("keyed", iter([record])).end_offsets[0] - 1
         except ClientError:
             return None
 
@@ -78,7 +79,7 @@ def test_a_long_call_holds_up_no_other(
     monkeypatch.setattr("raftlog.records.kept_producers.PRODUCERS_MAX", 1)
     monkeypatch.setattr("raftlog.records.kept_producers.TURN_S_MAX", 0.1)
     cluster.create_topic("nested")
-    admin.produce("nested", (str(admin.produce("nested", [each]).count) for each in "a"))
+    admin.produce("nested", (str(admin.produce("nested", iter([each])).count) for each in "a"))
     assert [each.value for each in cluster.records("nested")] == [b"a", b"1"]
 
 
@@ -119,4 +120,4 @@ def test_a_forked_child_produces_and_exits(cluster: Cluster) -> None:
     cluster.create_topic("forked")
     command = [sys.executable, "-c", FORKING, cluster.bootstrap_servers]
     subprocess.run(command, check=True, timeout=WAIT_S)
-    assert len(cluster.records("forked")) == 3
+    assert len(cluster.records("forked")) == 4

@@ -363,11 +363,18 @@ def prepare(given: Input, rejects: Rejects | None) -> tuple[Producer, Iterator[R
     session = given.session
     options = given.options
     topic = options.topic
-    batch_bytes_max = check_file(given).size_bytes_max if given.is_regular else 0
+    if given.is_regular:
+        limits = check_file(given)
+    else:
+        with Brokers(session) as brokers:
+            limits = limits_of(brokers, topic)
 
     records = given.records(rejects)
     producer = options.open_producer(
-        session, warn=print_error, lingers=not given.is_interactive, batch_bytes_max=batch_bytes_max
+        session,
+        warn=print_error,
+        lingers=not given.is_interactive,
+        batch_bytes_max=limits.size_bytes_max,
     )
     is_topic_new = False
     if not has_topic(producer, topic, timeout_s=session.timeout_s):

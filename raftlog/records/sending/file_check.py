@@ -10,7 +10,7 @@ import stat
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from raftlog.admin.queries.configs import BROKER, TOPIC, Resource, describe_configs
 from raftlog.client.brokers import Brokers
@@ -19,6 +19,9 @@ from raftlog.codes import Code
 from raftlog.records.delivery_problems import COMPACTED, SIZE_MAX
 from raftlog.records.text.lines import ANY_PARTITION, Record
 from raftlog.text.spelling import Spelling
+
+if TYPE_CHECKING:
+    from raftlog.protocol.messages import Fields
 
 NOTHING_SENT: Final = "nothing was sent"
 REFRESH_EVERY: Final = 1000
@@ -55,6 +58,12 @@ class Limits:
 def limits_of(brokers: Brokers, topic: str) -> Limits:
     """Return the limits of a topic, or those that it would be created with. Raises ClientError."""
     (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+    return limits_in(brokers, described)
+
+
+def limits_in(brokers: Brokers, described: Fields) -> Limits:
+    """Like `limits_of`, for a topic whose metadata the caller has."""
+    topic = described.name
     exists = described.error_code != Code.UNKNOWN_TOPIC_OR_PARTITION
     settings = {}
     with suppress(ClientError):  # A user who may write need not be allowed to read them.
@@ -116,9 +125,7 @@ def read_through(records: Iterable[Record], refresh: Callable[[int], None] | Non
     """Read all records, which raises their first error. `refresh` gets the count so far."""
     needs = Needs()
     for number, record in enumerate(records, 1):
-        size_bytes = OVERHEAD_BYTES_MIN + len(record.key or b"") + len(record.value or b"")
-        for name, value in record.headers:
-            size_bytes += len(name) + len(value or b"")
+        size_bytes = size_bytes_min(record)
         if size_bytes > needs.size_bytes:
             needs.size_bytes = size_bytes
             needs.size_place = _place_of(record, number)
@@ -130,6 +137,14 @@ def read_through(records: Iterable[Record], refresh: Callable[[int], None] | Non
         if refresh is not None and number % REFRESH_EVERY == 0:
             refresh(number)
     return needs
+
+
+def size_bytes_min(record: Record) -> int:
+    """Return the least size of an uncompressed batch with only this record."""
+    size_bytes = OVERHEAD_BYTES_MIN + len(record.key or b"") + len(record.value or b"")
+    for name, value in record.headers:
+        size_bytes += len(name) + len(value or b"")
+    return size_bytes
 
 
 def _place_of(record: Record, number: int) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.deadlines import limited
@@ -12,7 +12,7 @@ from .ignored_properties import warn_for_producer
 from .partitioners import choose_partitioner
 
 if TYPE_CHECKING:
-    from confluent_kafka import Producer
+    from confluent_kafka import Message, Producer
 
 ALL_REPLICAS: Final = ("all", "-1")  # Values of acks.
 COMPRESSIONS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -32,7 +32,8 @@ def open_producer(
     delivery_timeout_s: float = DELIVERY_TIMEOUT_S_DEFAULT,
     transactional_id: str | None = None,
     lingers: bool = True,
-    batch_bytes_max: int = 0,
+    batch_bytes_max: int,
+    overrides: Mapping[str, object] | None = None,
     partitioner: str | None = None,
     warn: Callable[[str], object] = lambda text: None,
 ) -> Producer:
@@ -40,6 +41,7 @@ def open_producer(
 
     The producer creates no topics. `warn` gets the client properties that it ignores. Raises
     ClientError. `batch_bytes_max` is the topic's max.message.bytes, or 0 if that is not known.
+    `overrides` are settings of librdkafka.
     """
     timeout_ms = int(delivery_timeout_s * 1000)
     settings: dict[str, Any] = {
@@ -53,12 +55,24 @@ def open_producer(
         "allow.auto.create.topics": False,
         "partitioner": choose_partitioner(partitioner, session.properties),
     }
-    if 0 < batch_bytes_max < BATCH_BYTES_DEFAULT:
+    if fitted_batch_bytes(batch_bytes_max) < BATCH_BYTES_DEFAULT:
         settings["batch.size"] = batch_bytes_max
     if transactional_id is not None:
         settings |= {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms}
     warn_for_producer(session.properties, settings, warn)
+    settings.update(overrides or {})
     return session.producer(**settings)
+
+
+def fitted_batch_bytes(size_bytes_max: int) -> int:
+    """Return the size of batches for a topic's max.message.bytes, which is 0 if it is unknown."""
+    return min(size_bytes_max or BATCH_BYTES_DEFAULT, BATCH_BYTES_DEFAULT)
+
+
+def offset_of(message: Message) -> int | None:
+    """Return the offset of an acknowledged record, or None if librdkafka has not learned it."""
+    offset = message.offset()
+    return None if offset is None or offset < 0 else offset
 
 
 def has_topic(producer: Producer, topic: str, *, timeout_s: float) -> bool:

@@ -34,6 +34,7 @@ from raftlog.records.delivery_problems import (
     why_refused,
 )
 from raftlog.records.sending.expiry import ExpiryWatch, expiry_configs
+from raftlog.records.sending.producers import offset_of
 from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
 from raftlog.records.text.rejects import Rejects
 from raftlog.system.clocks import monotonic_s
@@ -240,9 +241,7 @@ class Sender:
         """Text for an error message: what happened to the records before the error."""
         if self.failed:
             return f"{self.failed:,} of the records before it failed, and nothing after it was sent"
-        return (
-            "the records before it were sent, nothing after it" if self.sent else "nothing was sent"
-        )
+        return outcome_text(self.sent)
 
     @property
     def done_count(self) -> int | None:
@@ -338,7 +337,7 @@ class Sender:
 
     def _delivered(self, error: KafkaError | None, message: Message) -> None:
         if error is None:
-            self.end_offsets[message.partition() or 0] = (message.offset() or 0) + 1
+            note_end(self.end_offsets, message.partition(), offset_of(message))
             self.acknowledged += 1
             self._answered_s = monotonic_s()
         else:
@@ -392,13 +391,29 @@ class Sender:
 
     @property
     def counts(self) -> str:
-        acknowledged = (
-            f"{self.acknowledged:,} acknowledged"
-            if self._acks != "0"
-            else "without acknowledgement"
-        )
-        committed = "" if self.committed is None else f", {self.committed:,} committed"
-        return f"{self.sent:,} sent, {acknowledged}, {self.failed:,} failed{committed}"
+        acknowledged = None if self._acks == "0" else self.acknowledged
+        counts = counts_text(sent=self.sent, acknowledged=acknowledged, failed=self.failed)
+        return counts if self.committed is None else f"{counts}, {self.committed:,} committed"
+
+
+def counts_text(*, sent: int, acknowledged: int | None, failed: int) -> str:
+    answers = (
+        "without acknowledgement" if acknowledged is None else f"{acknowledged:,} acknowledged"
+    )
+    return f"{sent:,} sent, {answers}, {failed:,} failed"
+
+
+def outcome_text(sent: int) -> str:
+    return "the records before it were sent, nothing after it" if sent else "nothing was sent"
+
+
+def note_end(end_offsets: dict[int, int], partition: int | None, offset: int | None) -> None:
+    """Note the latest acknowledged record of a partition. Without its offset, no end is known."""
+    assert partition is not None
+    if offset is None:
+        end_offsets.pop(partition, None)
+    else:
+        end_offsets[partition] = offset + 1
 
 
 class _TimedOut(ClientError):

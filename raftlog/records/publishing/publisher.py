@@ -1,0 +1,226 @@
+"""The steps of a call that shares its batches with other calls.
+
+    call = Call(publisher, options, InLoop(), limit_s=5)
+    if await call.check(records) is None:
+        delivery = await call.send(records)
+        if delivery.errors:
+            raise await call.error_of(delivery)
+
+`check` sends nothing. The `Delivery` has the result of each record.
+"""
+
+from __future__ import annotations
+
+import math
+import weakref
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError, NotFound, Refused, Transient, Unreachable
+from raftlog.client.topic_changes import TopicChanges
+from raftlog.codes import Code
+from raftlog.records.delivery_problems import error_of_kind, why_refused
+from raftlog.records.producing import ProduceOptions
+from raftlog.records.sending.sender import DIAGNOSIS_S_MAX
+from raftlog.records.sending.topics import LAYOUT_KEPT_S, Topic, Topics
+from raftlog.records.text.lines import Record
+from raftlog.system.clocks import monotonic_s
+from raftlog.system.descriptors import after_fork
+
+from .lookups import Lookups
+from .shared_producer import Delivery, SharedProducers
+from .waiting import Waiter
+
+CHECKS_AT_ONCE: Final = 500
+
+T = TypeVar("T")
+
+
+class Publisher:
+    """What the calls to one cluster share. Any thread and any event loop may use it."""
+
+    def __init__(self, brokers: Brokers, warn: Callable[[str], None]) -> None:
+        """`warn` gets the client properties that producers ignore."""
+        self.brokers = brokers
+        self._warn = warn
+        self.begin_in_process()
+        _all.add(self)
+
+    def __reduce__(self) -> tuple[type[Publisher], tuple[object, ...]]:
+        return type(self), (self.brokers, self._warn)
+
+    def begin_in_process(self) -> None:
+        """Begin without threads and locks. A forked child must not use those of its parent."""
+        self.topics = Topics(self.brokers)
+        self.lookups = Lookups()
+        self.producers = SharedProducers(self._warn)
+        weakref.finalize(self, self.producers.retire)
+
+    def close(self) -> None:
+        """Close the producers. Running calls finish first, and a later call opens a new one."""
+        self.topics = Topics(self.brokers)
+        self.lookups = Lookups()
+        self.producers.close()
+
+
+class Misfit(NamedTuple):
+    """The first record that a topic would refuse. `position` counts from 0."""
+
+    position: int
+    error: Refused
+
+
+class Call:
+    """One caller's writing to `options.topic`. Each step can raise ClientError.
+
+    With `limit_s`, all steps together keep trying for that long. Without it, they wait the
+    session's timeout for the cluster, and `options.delivery_timeout_s` for acknowledgements.
+    """
+
+    def __init__(
+        self,
+        publisher: Publisher,
+        options: ProduceOptions,
+        waiter: Waiter,
+        limit_s: float | None,
+    ) -> None:
+        self.publisher = publisher
+        self.options = options
+        self.waiter = waiter
+        self.started_s = monotonic_s()
+        self.deadline_s = self.started_s + (limit_s or math.inf)
+        self._limit_s = limit_s
+        self._fresh_since_s = max(self.started_s - LAYOUT_KEPT_S, TopicChanges.latest_s)
+        self._topic: Topic | None = publisher.lookups.answer(options.topic, self._fresh_since_s)
+
+    async def topic(self) -> Topic:
+        if self._topic is None:
+            self._topic = await self.find_topic(self.options.topic)
+        return self._topic
+
+    async def find_topic(self, name: str, *, since_s: float = -math.inf) -> Topic:
+        since_s = max(since_s, self._fresh_since_s)
+        return await self.look_up(name, partial(self.publisher.topics.ask, name), since_s=since_s)
+
+    async def look_up(self, key: Hashable, ask: Callable[[], T], *, since_s: float) -> T:
+        """Return the result of a blocking function. Calls with the same key share it."""
+        try:
+            return await self.publisher.lookups.find(
+                key,
+                ask,
+                self.waiter,
+                since_s=since_s,
+                deadline_s=self.deadline_s,
+                patience_s=self.publisher.brokers.timeout_s,
+            )
+        except (Unreachable, Transient) as error:
+            if self._limit_s is None:
+                raise
+            raise Unreachable(f"gave up after {self._limit_s:g} s: {error}") from None
+
+    async def check(self, records: Sequence[Record]) -> Misfit | None:
+        """Check the partitions, and the keys and sizes if the user may read the topic's limits."""
+        topic = self._topic or await self.topic()
+        misfit = await self._first_misfit(topic, records)
+        if misfit is not None and topic.limits_read_s < self.started_s:
+            # The topic may have been changed for this record a moment ago.
+            misfit = await self._first_misfit(await self._renew_topic(), records)
+        return misfit
+
+    async def _first_misfit(self, topic: Topic, records: Sequence[Record]) -> Misfit | None:
+        is_compressed = self.options.compression != "none"
+        for number, record in enumerate(records, 1):
+            if error := topic.refusal(record, is_compressed=is_compressed):
+                return Misfit(number - 1, error)
+            if number % CHECKS_AT_ONCE == 0:
+                await self.waiter.give_way()
+        return None
+
+    async def _renew_topic(self) -> Topic:
+        self.publisher.topics.forget_limits(self.options.topic)
+        self._topic = await self.find_topic(self.options.topic, since_s=monotonic_s())
+        return self._topic
+
+    async def send(self, records: Sequence[Record]) -> Delivery:
+        """Send records in their order, and return when each is acknowledged or has failed.
+
+        After a cancellation, the records that librdkafka already has may still be written.
+        """
+        topic = self._topic or await self.topic()
+        while True:
+            deadline_s = min(self.deadline_s, monotonic_s() + self.options.delivery_timeout_s)
+            delivery = Delivery(topic, records, self.waiter, deadline_s)
+            await self._deliver(delivery)
+            if isinstance(delivery.problem, Unreachable) and self._limit_s is not None:
+                if monotonic_s() >= deadline_s:
+                    raise delivery.problem
+                topic = await self._renew_topic()  # No producer could be opened.
+            elif delivery.problem is not None:
+                raise delivery.problem
+            elif delivery.errors and await self._needs_smaller_batches(delivery):
+                topic = await self.topic()
+            else:
+                return delivery
+
+    async def _deliver(self, delivery: Delivery) -> None:
+        loss = None
+        try:
+            self.publisher.producers.submit(delivery, self.options)
+            while not (delivery.is_done or delivery.is_slow):
+                await self.waiter.wait()
+            if not delivery.is_done:
+                loss = await self._loss_of_topic()
+                delivery.is_abandoned = loss is not None
+            while not delivery.is_done:
+                await self.waiter.wait()
+        finally:
+            delivery.is_abandoned = True
+        if loss is not None and (delivery.errors or delivery.problem):
+            raise loss
+
+    async def _loss_of_topic(self) -> ClientError | None:
+        """Return the error that the call would have begun with, had it asked for metadata."""
+        try:
+            await self.find_topic(self.options.topic, since_s=self.started_s)
+        except ClientError as error:
+            if isinstance(error, NotFound) or self._limit_s is None:
+                return error
+        return None
+
+    async def _needs_smaller_batches(self, delivery: Delivery) -> bool:
+        """True if nothing was written, because the topic's limit was lowered a moment ago."""
+        if any(error.code() != Code.MESSAGE_TOO_LARGE for error in delivery.errors.values()):
+            return False
+        topic = await self._renew_topic()
+        is_lowered = topic.batch_bytes_max < delivery.topic.batch_bytes_max
+        return is_lowered and len(delivery.errors) == len(delivery.records)
+
+    async def error_of(self, delivery: Delivery, *, suffix: str = "") -> ClientError:
+        """Return the error of the first failed record, with its cause if that can be found."""
+        error = delivery.errors[min(delivery.errors)]
+        topic = delivery.topic
+        self.publisher.topics.forget_limits(topic.name)
+        try:
+            refusal = await self.publisher.lookups.find(
+                ("refusal", topic.name, error.code()),
+                partial(why_refused, topic.session, topic.name, error),
+                self.waiter,
+                since_s=max(delivery.started_s, monotonic_s() - LAYOUT_KEPT_S),
+                deadline_s=max(self.deadline_s, monotonic_s()) + DIAGNOSIS_S_MAX,
+            )
+        except ClientError:
+            return error_of_kind(error, error.str() + suffix)
+        return error_of_kind(error, refusal.reason + suffix)
+
+
+_all: Final[weakref.WeakSet[Publisher]] = weakref.WeakSet()
+
+
+def _begin_all_in_child() -> None:
+    for publisher in _all:
+        publisher.begin_in_process()
+
+
+after_fork(_begin_all_in_child)

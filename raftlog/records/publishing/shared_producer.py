@@ -1,0 +1,477 @@
+"""Producers whose batches concurrent calls share.
+
+Each producer has a thread, which works in rounds: it passes the waiting deliveries to librdkafka,
+flushes them, and wakes their callers. A lone caller that may block runs its first round itself,
+because the two switches between threads would add a fifth to its CPU time.
+
+No record may be sent after its call has timed out. But librdkafka can only drop all records of a
+producer, and sending the others again could write them twice. So deliveries share a producer only
+if their deadlines are close, and they time out together, at the last of these deadlines.
+"""
+
+from __future__ import annotations
+
+import atexit
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from raftlog.client.deadlines import WAIT_S_MIN, until
+from raftlog.client.errors import InvalidArgument, Unreachable
+from raftlog.codes import Code
+from raftlog.records.kept_producers import IDLE_S_MAX, PRODUCERS_MAX, leak
+from raftlog.records.producing import ProduceOptions
+from raftlog.records.sending.file_check import size_bytes_min
+from raftlog.records.sending.producers import LINGER_MS, has_topic, offset_of
+from raftlog.records.sending.topics import Layout, Topic
+from raftlog.records.text.lines import Record
+from raftlog.system.clocks import monotonic_s
+from raftlog.system.descriptors import after_fork
+
+from .waiting import Blocking, Waiter, wake_all
+
+if TYPE_CHECKING:
+    from confluent_kafka import KafkaError, Message, Producer
+
+ROUND_S_MAX: Final = 0.02  # A partition that does not answer delays the others by this much.
+# A call may time out this late: by a share of its limit, or by the minimum. While a partition is
+# offline, each such period needs another producer.
+LATENESS_SHARE: Final = 0.05
+LATENESS_S_MIN: Final = 0.5
+SLOW_S: Final = 0.5  # A caller is woken after this time, to check that the topic still exists.
+REST_S_MAX: Final = 1.0  # Ctrl-C may have kept a caller from notifying the thread.
+CLOSE_S_MAX: Final = 2.0
+# With these errors, a broker refuses a whole batch because of one record, and writes none of it.
+BATCH_CODES: Final = frozenset(
+    {
+        Code.CORRUPT_MESSAGE,
+        Code.INVALID_RECORD,
+        Code.INVALID_TIMESTAMP,
+        Code.MESSAGE_TOO_LARGE,
+        Code.RECORD_LIST_TOO_LARGE,
+    }
+)
+SETTINGS: Final = {
+    # After a timeout of its own, librdkafka starts a new epoch, in which a retry is a duplicate.
+    "delivery.timeout.ms": 0,
+    "linger.ms": 100,  # The flush ends a round's batches, not the time.
+    # The callers hold these records anyway, and one of them must not fill the queue of all.
+    "queue.buffering.max.messages": 0,
+    "queue.buffering.max.kbytes": 2**31 - 1,
+}
+
+
+class Delivery:
+    """The records of one call, and their results by index.
+
+    A record is acknowledged if the delivery is done and `errors` does not have it. Even then its
+    offset can be None: with acks=0, or if only a later batch proved that it was written.
+    """
+
+    def __init__(
+        self, topic: Topic, records: Sequence[Record], waiter: Waiter, deadline_s: float
+    ) -> None:
+        self.topic = topic
+        self.records = records
+        self.waiter = waiter
+        self.deadline_s = deadline_s
+        self.partitions: list[int | None] = [None] * len(records)
+        self.offsets: list[int | None] = [None] * len(records)
+        self.errors: dict[int, KafkaError] = {}
+        self.problem: Exception | None = None  # A failure that is no answer to a record.
+        self.is_done = False
+        self.is_slow = False
+        self.is_abandoned = False  # The caller no longer wants the records to be sent.
+
+        self.started_s = monotonic_s()
+        self.unanswered = set(range(len(records)))
+        self._reports: dict[int, dict[KafkaError | None, Message]] = {}
+        self.has_neighbours = False  # Its batches may have had records of other calls.
+        self.must_be_alone = False
+
+    def callback_for(self, index: int) -> Callable[[KafkaError | None, Message], None]:
+        """Return the function that takes a record's delivery report.
+
+        It is built in, because confluent-kafka loses a KeyboardInterrupt in a Python callback.
+        """
+        report = self._reports[index] = {}
+        return report.__setitem__
+
+    def read_reports(self) -> None:
+        for index in list(self.unanswered):
+            if report := self._reports.get(index):
+                error, message = report.popitem()
+                self.partitions[index] = message.partition()
+                if error is None:
+                    self.offsets[index] = offset_of(message)
+                else:
+                    self.errors[index] = error
+                self.unanswered.discard(index)
+
+    def fail_from(self, index: int, error: KafkaError | None) -> None:
+        """Expect no report for this record and the later ones. Without `error`, set `problem`."""
+        self.read_reports()
+        rest = {each for each in self.unanswered if each >= index}
+        self.unanswered -= rest
+        if error is not None:
+            self.errors.update(dict.fromkeys(rest, error))
+
+    def prepare_resending(self) -> None:
+        """Let the refused records be sent alone, which shows whose record was the bad one."""
+        self.unanswered = set(self.errors)
+        self.errors = {}
+        self.has_neighbours = False
+        self.must_be_alone = True
+
+    @property
+    def has_only_refused_batches(self) -> bool:
+        return all(error.code() in BATCH_CODES for error in self.errors.values())
+
+    @property
+    def may_be_resent(self) -> bool:
+        """True if the failed records were not written, and no later one has overtaken them."""
+        refused = set()
+        for index, partition in enumerate(self.partitions):
+            if index in self.errors:
+                refused.add(partition)
+            elif partition in refused:
+                return False
+        return self.has_only_refused_batches
+
+
+class SharedProducer:
+    """A producer and its thread, which also opens and closes it."""
+
+    def __init__(self, settings: object, open_producer: Callable[[], Producer]) -> None:
+        self.settings = settings
+        self.is_retired = False  # It takes no more deliveries, and closes after the last one.
+        self._open_producer = open_producer
+        self._producer: Producer
+        self._layouts: dict[str, Layout] = {}
+        self._lock = threading.RLock()  # The garbage collector may call `retire` in any thread.
+        self._arrival = threading.Condition(self._lock)
+        self._waiting: deque[Delivery] = deque()
+        self._sent: list[Delivery] = []
+        self._is_resting = False  # The thread is waiting for a first delivery.
+        self._is_lent = False  # A caller is running a round, and the thread must keep resting.
+        self._caller_count = 1  # How many callers were active at the end of the last round.
+        self._used_s = monotonic_s()
+        self._wanted_count = 1  # The thread is notified when this many deliveries wait.
+        self._earliest_s = math.inf  # The range of the deadlines of all deliveries.
+        self._latest_s = -math.inf
+        self._thread = threading.Thread(target=self._run, name="raftlog-producer", daemon=True)
+
+    def start(self) -> None:
+        _running.add(self)
+        self._thread.start()
+
+    @property
+    def is_idle(self) -> bool:
+        return self._earliest_s == math.inf
+
+    def accept(self, delivery: Delivery) -> bool:
+        """Queue a delivery, or return False if it needs another producer. `begin` must follow."""
+        topic = delivery.topic
+        with self._lock:
+            # librdkafka would notice new partitions only after minutes, and misplace keys.
+            known = self._layouts.setdefault(topic.name, topic.layout)
+            if known is not topic.layout and known != topic.layout:
+                self.retire()
+            earliest_s = min(self._earliest_s, delivery.deadline_s)
+            latest_s = max(self._latest_s, delivery.deadline_s)
+            lateness_s = max(LATENESS_S_MIN, LATENESS_SHARE * (earliest_s - delivery.started_s))
+            if self.is_retired or latest_s - earliest_s > lateness_s:
+                return False
+            self._earliest_s = earliest_s
+            self._latest_s = latest_s
+            self._waiting.append(delivery)
+            self._used_s = delivery.started_s
+            return True
+
+    def begin(self, delivery: Delivery) -> None:
+        """Have an accepted delivery sent, by the thread or by its lone caller."""
+        is_borrowed = False
+        try:
+            with self._lock:
+                waiting = self._waiting
+                is_free = self._is_resting and not self._is_lent and not self._sent
+                is_lone = self._caller_count <= 1 and len(waiting) == 1 and waiting[0] is delivery
+                if not (is_free and is_lone and isinstance(delivery.waiter, Blocking)):
+                    if len(waiting) >= self._wanted_count:
+                        self._arrival.notify()
+                    return
+                self._is_lent = is_borrowed = True
+                self._sent.append(waiting.popleft())
+            self._send_in_caller(delivery)
+        finally:
+            if is_borrowed:
+                self._is_lent = False
+                self._take_back(delivery)
+
+    def _send_in_caller(self, delivery: Delivery) -> None:
+        try:
+            self._enqueue(delivery)
+            self._producer.flush(ROUND_S_MAX)
+            delivery.read_reports()
+        except BaseException as error:
+            self.retire()  # A signal's handler may have interrupted a delivery report.
+            if isinstance(error, SystemError):  # Ctrl-C has met librdkafka's callback for logs.
+                raise error.__cause__ or KeyboardInterrupt() from None
+            if (fatal := _kafka_error_in(error)) is None:
+                raise
+            delivery.fail_from(0, fatal)
+
+    def _take_back(self, delivery: Delivery) -> None:
+        """End a caller's round. The thread continues unless all is done."""
+        with self._lock:
+            is_untouched = self._is_resting and self._sent == [delivery] and not self._waiting
+            if is_untouched and not (delivery.unanswered or delivery.errors or self.is_retired):
+                self._earliest_s = math.inf
+                self._latest_s = -math.inf
+                delivery.is_done = True
+                self._sent.clear()
+            else:
+                self._arrival.notify()
+
+    def retire(self) -> None:
+        with self._lock:
+            self.is_retired = True
+            self._arrival.notify()
+
+    def close(self) -> None:
+        """Close the producer now if it is idle, and otherwise when its calls have ended."""
+        self.retire()
+        if self.is_idle and self._thread.is_alive():
+            self._thread.join(CLOSE_S_MAX)
+
+    def _run(self) -> None:
+        try:
+            with until(self._latest_s):
+                self._producer = self._open_producer()
+            self._serve()
+        except Exception as error:
+            self.retire()
+            for delivery in (*self._sent, *self._waiting):
+                delivery.problem = error.with_traceback(None)
+            _finish([*self._sent, *self._waiting])
+        finally:
+            vars(self).pop("_producer", None)  # Dropping the last reference closes it.
+            _running.discard(self)
+
+    def _serve(self) -> None:
+        from confluent_kafka import KafkaError, KafkaException
+
+        error = KafkaError(KafkaError._MSG_TIMED_OUT)
+        try:
+            while self._await_deliveries():
+                for delivery in self._next_round():
+                    self._enqueue(delivery)
+                if self._producer.flush(ROUND_S_MAX):
+                    time.sleep(WAIT_S_MIN)  # With gevent, no other greenlet runs during a flush.
+                self._settle()
+        except KafkaException as fatal:  # The cluster refuses the producer itself.
+            error = fatal.args[0]
+            self.retire()
+
+        if rest := [*self._sent, *self._waiting]:
+            for delivery in rest:
+                delivery.fail_from(0, error)
+            self._producer.purge()
+            _finish(rest)
+
+    def _await_deliveries(self) -> bool:
+        """Wait until a round should begin. Retire and return False if the producer should close."""
+        with self._lock:
+            self._rest()
+            # The callers of the last round are likely to return. A lone caller waits for nobody.
+            if 0 < len(self._waiting) < self._caller_count and not self._waiting[0].must_be_alone:
+                self._wanted_count = self._caller_count
+                self._arrival.wait(LINGER_MS / 1000)
+            is_unwanted = not self._waiting and all(
+                each.is_abandoned and each.is_slow for each in self._sent
+            )
+            if is_unwanted or monotonic_s() >= self._latest_s:
+                self.is_retired = True
+                return False
+            return True
+
+    def _rest(self) -> None:
+        """Wait until there is work, or the producer should close. The caller holds the lock."""
+        self._wanted_count = 1
+        self._is_resting = True
+        while self._is_lent or (self.is_idle and not self.is_retired):
+            self._arrival.wait(REST_S_MAX)
+            if monotonic_s() - self._used_s > IDLE_S_MAX:
+                self.is_retired = True
+        self._is_resting = False
+
+    def _next_round(self) -> list[Delivery]:
+        """Take the deliveries that fit into one batch together, or a single larger one.
+
+        A bad neighbour then fails all records that a call has for a partition, and they can be
+        sent again in their order.
+        """
+        sent = self._sent
+        first = len(sent)
+        size_bytes = 0
+        while self._waiting:
+            delivery = self._waiting[0]
+            if sent and (delivery.must_be_alone or sent[0].must_be_alone):
+                break
+            size_bytes += sum(map(size_bytes_min, delivery.records))
+            if len(sent) > first and size_bytes > delivery.topic.batch_bytes_max:
+                break
+            sent.append(self._waiting.popleft())
+        if len(sent) > 1:
+            for delivery in sent:
+                delivery.has_neighbours = True
+        return sent[first:]
+
+    def _enqueue(self, delivery: Delivery) -> None:
+        if delivery.is_abandoned:
+            delivery.problem = Unreachable("the call has ended before its records were sent")
+            delivery.unanswered.clear()
+        produce = self._producer.produce
+        topic = delivery.topic.name
+        for index in sorted(delivery.unanswered):
+            record = delivery.records[index]
+            try:
+                produce(
+                    topic,
+                    record.value,
+                    record.key,
+                    record.partition,
+                    delivery.callback_for(index),
+                    timestamp=record.timestamp_ms,
+                    headers=record.headers or None,  # type: ignore[arg-type]
+                )
+            except Exception as error:
+                refusal = _kafka_error_in(error)
+                if isinstance(error, TypeError | ValueError | OverflowError):
+                    delivery.problem = InvalidArgument(f"librdkafka can't send a record: {error}")
+                elif refusal is None:
+                    raise
+                delivery.fail_from(index, refusal)
+                return
+
+    def _settle(self) -> None:
+        """Wake the callers that have their results."""
+        for delivery in self._sent:
+            delivery.read_reports()
+        answered = [each for each in self._sent if not each.unanswered]
+        self._sent = [each for each in self._sent if each.unanswered]
+        done = []
+        suspects = []
+        for delivery in answered:
+            if delivery.errors and delivery.has_neighbours and delivery.may_be_resent:
+                delivery.prepare_resending()
+                suspects.append(delivery)
+                continue
+            done.append(delivery)
+            if delivery.errors and not delivery.has_only_refused_batches:
+                self.retire()  # librdkafka remembers some errors, such as a missing right.
+
+        with self._lock:
+            self._waiting.extendleft(reversed(suspects))
+            self._caller_count = len(done) + len(self._waiting)
+            deadlines_s = [each.deadline_s for each in (*self._sent, *self._waiting)]
+            self._earliest_s = min(deadlines_s, default=math.inf)
+            self._latest_s = max(deadlines_s, default=-math.inf)
+        _finish(done)
+        if self._sent:
+            self._wake_slow()
+
+    def _wake_slow(self) -> None:
+        before_s = monotonic_s() - SLOW_S
+        slow = [each for each in self._sent if not each.is_slow and each.started_s < before_s]
+        for delivery in slow:
+            delivery.is_slow = True
+        wake_all(each.waiter for each in slow)
+
+
+def _kafka_error_in(error: BaseException) -> KafkaError | None:
+    from confluent_kafka import KafkaException
+
+    return error.args[0] if isinstance(error, KafkaException) else None
+
+
+def _finish(deliveries: list[Delivery]) -> None:
+    for delivery in deliveries:
+        delivery.is_done = True
+    wake_all([each.waiter for each in deliveries])
+
+
+class SharedProducers:
+    """The producers of one `Publisher`. Calls with equal options usually need only one."""
+
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self._warn = warn
+        self._producers: list[SharedProducer] = []
+        self._lock = threading.Lock()
+
+    def submit(self, delivery: Delivery, options: ProduceOptions) -> None:
+        """Begin a delivery. Unless it is done at once, its waiter is woken when slow and done."""
+        self._queue(delivery, options).begin(delivery)
+
+    def _queue(self, delivery: Delivery, options: ProduceOptions) -> SharedProducer:
+        topic = delivery.topic
+        settings = (
+            topic.session,
+            topic.batch_bytes_max,
+            options.acks,
+            options.compression,
+            options.partitioner,
+        )
+        with self._lock:
+            for producer in self._producers:
+                if producer.settings == settings and producer.accept(delivery):
+                    return producer
+            usable = [each for each in self._producers if not each.is_retired]
+            for surplus in [each for each in usable if each.is_idle][:-PRODUCERS_MAX]:
+                surplus.retire()
+            producer = SharedProducer(settings, partial(self._open, topic, options))
+            producer.accept(delivery)
+            producer.start()
+            self._producers = [*usable, producer]
+            return producer
+
+    def _open(self, topic: Topic, options: ProduceOptions) -> Producer:
+        producer = options.open_producer(
+            topic.session,
+            warn=self._warn,
+            batch_bytes_max=topic.batch_bytes_max,
+            overrides=SETTINGS,
+        )
+        # The result is not needed, but the request makes the producer ready 0.5 s sooner.
+        has_topic(producer, topic.name, timeout_s=topic.session.timeout_s)
+        return producer
+
+    def retire(self) -> None:
+        # A forked child has none running, and their locks may be held forever.
+        for producer in _running.intersection(self._producers):
+            producer.retire()
+
+    def close(self) -> None:
+        for producer in self._producers:
+            producer.close()
+
+
+_running: Final[set[SharedProducer]] = set()
+
+
+def _leave_all_to_parent() -> None:
+    leak(list(_running))
+    _running.clear()
+
+
+@atexit.register
+def _close_all() -> None:
+    for producer in list(_running):
+        producer.close()
+
+
+after_fork(_leave_all_to_parent)

@@ -1,0 +1,250 @@
+"""Concurrent calls of `produce` and `aproduce` share batches, but no deadlines or results."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Awaitable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import freezegun
+import pytest
+from opentelemetry import trace
+
+from raftlog import Admin, InvalidArgument, NotFound, Record, RecordFile, Refused, Unreachable
+from raftlog.client.topic_changes import TopicChanges
+from raftlog.records.record import JobRecord
+from raftlog.records.sending.partitioners import librdkafka_partition
+from raftlog.testing import Cluster
+from tests.waiting import WAIT_S
+
+NEVER_S = 3 * WAIT_S
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1) as started:
+        yield started
+
+
+@pytest.fixture
+def admin(cluster: Cluster) -> Iterator[Admin]:
+    cluster.reset()
+    cluster.create_topic("events")
+    with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as opened:
+        yield opened
+
+
+@pytest.fixture
+def kept_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.records.publishing.publisher.LAYOUT_KEPT_S", NEVER_S)
+
+
+def together(calls: Iterable[Awaitable[object]]) -> list[Any]:
+    async def gather() -> list[Any]:
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    return asyncio.run(gather())
+
+
+def values(cluster: Cluster, topic: str = "events") -> list[bytes | None]:
+    return [each.value for each in cluster.records(topic)]
+
+
+def test_loops_share_requests_and_get_their_own_offsets(cluster: Cluster, admin: Admin) -> None:
+    def publish(first: int) -> list[Any]:
+        return together(admin.aproduce("events", [b"%d" % n]) for n in range(first, first + 200))
+
+    with (
+        cluster.delay("Metadata", seconds=0.001) as asks,
+        cluster.delay("Produce", seconds=0.001) as writes,
+        ThreadPoolExecutor(2) as threads,
+    ):
+        first, second = threads.map(publish, (0, 200))
+    stored = values(cluster)
+    found = [stored[each.end_offsets[0] - 1] for each in first + second]
+    assert found == [b"%d" % n for n in range(400)]
+    assert asks.hits + writes.hits < 100
+
+
+@pytest.mark.parametrize(
+    "bad",
+    [
+        Record("no key"),
+        Record("x" * 70_000, key="k"),
+        Record("x", key="k", partition=1),
+        Record("only the broker refuses this", key="k", timestamp_ms=2**42),
+    ],
+)
+def test_a_bad_record_fails_no_other_call(cluster: Cluster, admin: Admin, bad: Record) -> None:
+    config = {
+        "cleanup.policy": "compact",
+        "max.message.bytes": "65536",
+        "message.timestamp.after.max.ms": "3600000",
+    }
+    cluster.create_topic("strict", config=config)
+    lists = [[Record(f"{n}{part}", key=f"{n}{part}") for part in "ab"] for n in range(10)]
+    results = together(admin.aproduce("strict", each) for each in [*lists[:5], [bad], *lists[5:]])
+    assert isinstance(results.pop(5), Refused)
+    stored = values(cluster, "strict")
+    assert len(stored) == 20
+    for records, result in zip(lists, results, strict=True):
+        end = result.end_offsets[0]
+        assert stored[end - 2 : end] == [each.value for each in records]
+
+
+def test_batches_fit_the_topic(cluster: Cluster, admin: Admin) -> None:
+    admin.produce("events", ["with the default limit"])
+    cluster.create_topic("small", config={"max.message.bytes": "4096"})
+    records = [b"%0100d" % n for n in range(1100)]
+    admin.produce("small", records[:200])
+    admin.produce("small", iter(records))
+    assert asyncio.run(admin.aproduce("small", records)).count == 1100
+    command = [sys.executable, "-m", "raftlog_cli", "-b", cluster.bootstrap_servers, "produce"]
+    subprocess.run([*command, "small"], input=b"\n".join(records), check=True, timeout=WAIT_S)
+    assert values(cluster, "small") == records[:200] + 3 * records
+
+
+def test_calls_that_time_out_hold_no_thread_and_send_nothing_later(
+    cluster: Cluster, admin: Admin
+) -> None:
+    async def publish() -> None:
+        thread_count = threading.active_count()
+        with cluster.fail("Produce", error="NOT_ENOUGH_REPLICAS"):
+            patient = asyncio.create_task(admin.aproduce("events", ["kept"]))
+            hasty = (admin.aproduce("events", ["late"], delivery_timeout_s=1) for _ in range(100))
+            errors = await asyncio.gather(*hasty, return_exceptions=True)
+            assert threading.active_count() < thread_count + 10
+        assert all(isinstance(each, Unreachable) for each in errors)
+        await patient
+
+    asyncio.run(publish())
+    assert values(cluster) == [b"kept"]
+
+
+def test_a_cancelled_call_leaves_its_neighbour_alone(cluster: Cluster, admin: Admin) -> None:
+    async def publish() -> None:
+        cancelled, other = (asyncio.create_task(admin.aproduce("events", [each])) for each in "ab")
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        await other
+
+    with cluster.delay("Metadata", seconds=0.1, times=1):
+        asyncio.run(publish())
+    assert values(cluster) == [b"b"]
+
+
+@pytest.mark.usefixtures("kept_metadata")
+def test_changes_by_this_process_are_noticed_at_once(cluster: Cluster, admin: Admin) -> None:
+    record = Record("v", key="a")
+    admin.produce("events", [record])
+    admin.add_partitions("events", total=8)
+    assert admin.produce("events", [record]).end_offsets == {librdkafka_partition(b"a", 8): 1}
+    cluster.reset()
+    with pytest.raises(NotFound):
+        admin.produce("events", [record])
+
+
+@pytest.mark.usefixtures("kept_metadata")
+def test_changes_by_other_processes_cause_no_wrong_result(cluster: Cluster, admin: Admin) -> None:
+    admin.produce("events", ["first"])
+    with mock.patch.object(TopicChanges, "note"):
+        admin.add_partitions("events", total=2)
+        record = Record("v", partition=1)
+        assert admin.produce("events", [record]).end_offsets == {1: 1}
+        admin.delete_topic("events")
+        cluster.create_topic("events", partitions=2)
+        assert admin.produce("events", [record]).end_offsets == {1: 1}
+        admin.delete_topic("events")
+        with pytest.raises(NotFound):
+            admin.produce("events", [record])
+
+
+@pytest.mark.usefixtures("kept_metadata")
+def test_a_call_without_a_limit_notices_an_outage(cluster: Cluster, admin: Admin) -> None:
+    with Admin(cluster.bootstrap_servers, timeout_s=0.5) as hasty:
+        hasty.produce("events", ["first"], delivery_timeout_s=WAIT_S)
+        with cluster.kill(1), pytest.raises(Unreachable, match="cluster unreachable"):
+            hasty.produce("events", ["late"])
+    admin.produce("events", ["next"])
+    assert values(cluster) == [b"first", b"next"]
+
+
+def test_a_stopped_clock_stops_no_deadline(cluster: Cluster, admin: Admin) -> None:
+    with freezegun.freeze_time("2020-01-01"):
+        assert asyncio.run(admin.aproduce("events", ["first"])).count == 1
+        with cluster.disconnect("Produce"), pytest.raises(Unreachable):
+            asyncio.run(admin.aproduce("events", ["late"], delivery_timeout_s=1))
+
+
+def test_a_signal_handler_can_publish_and_end_a_call(admin: Admin) -> None:
+    def say_goodbye(*_: object) -> None:
+        admin.produce("events", ["goodbye"])
+        raise KeyboardInterrupt
+
+    def publish_until_interrupted() -> None:
+        threading.Timer(0.01, signal.raise_signal, [signal.SIGINT]).start()
+        while True:
+            admin.produce("events", ["more"])
+
+    before = signal.signal(signal.SIGINT, say_goodbye)
+    try:
+        admin.produce("events", ["first"])
+        with pytest.raises(KeyboardInterrupt):
+            publish_until_interrupted()
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert admin.produce("events", ["next"]).count == 1
+
+
+def test_a_missing_offset_is_not_invented(admin: Admin) -> None:
+    with mock.patch("raftlog.records.publishing.shared_producer.offset_of", return_value=None):
+        result = admin.produce("events", ["v"])
+    assert (result.count, result.end_offsets) == (1, {})
+
+
+def test_aproduce_applies_schemas(cluster: Cluster, admin: Admin, tmp_path: Path) -> None:
+    schema = tmp_path / "value.avsc"
+    schema.write_text('"int"')
+    good, bad = together(
+        admin.aproduce("events", [each], registry="local", schema=schema) for each in ("7", '"x"')
+    )
+    assert (good.count, values(cluster)) == (1, [b"\0\0\0\0\1\x0e"])
+    assert "nothing was sent" in str(bad)
+
+
+def test_a_file_is_sent_from_a_thread(admin: Admin, tmp_path: Path) -> None:
+    (tmp_path / "lines").write_text("a\n")
+    file: Any = RecordFile(tmp_path / "lines")
+    with pytest.raises(InvalidArgument, match="to_thread"):
+        asyncio.run(admin.aproduce("events", file))
+    assert asyncio.run(asyncio.to_thread(admin.produce, "events", file)).count == 1
+
+
+def test_new_records_get_the_callers_trace(admin: Admin) -> None:
+    context = trace.SpanContext(1, 2, False, trace_state=trace.TraceState([("a", "b")]))
+    records = [Record("new"), Record("v", headers={"traceparent": "own"}), Record("v", topic="old")]
+    with trace.use_span(trace.NonRecordingSpan(context)):
+        asyncio.run(admin.aproduce("events", records))
+    assert [dict(each.headers) for each in admin.consume("events")] == [
+        {"traceparent": b"00-%032x-%016x-00" % (1, 2), "tracestate": b"a=b"},
+        {"traceparent": b"own"},
+        {},
+    ]
+
+
+def test_a_forwarded_job_uses_further_partitions(cluster: Cluster, admin: Admin) -> None:
+    def partitions_of(records: Iterable[Record]) -> list[int]:
+        return list(admin.produce("wide", records).end_offsets)
+
+    cluster.create_topic("wide", partitions=8)
+    job = JobRecord("v", key="a", topic="events", partition=0)
+    assert partitions_of([job]) == partitions_of(iter([job])) == [librdkafka_partition(b"a", 8)]
+    assert partitions_of([JobRecord("v", key="a", topic="wide", partition=0)]) == [0]
+    assert partitions_of([Record("copy", key="a", topic="events", partition=0)]) == [0]
