@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import date
 from typing import Any, get_args
 
@@ -23,6 +23,7 @@ from raftlog.records.schemas.registry_access import open_registry
 from raftlog.records.text.lines import Consumed
 from raftlog.registry.embedded import EmbeddedRegistry
 
+from .computed_fields import ignoring_computed_fields
 from .handlers import Reject
 
 
@@ -99,6 +100,9 @@ def _pydantic_parser(kind: Any) -> Callable[[bytes], Any]:
     adapter = TypeAdapter(kind)
     try:
         schema = _with_written_names(dict(adapter.core_schema), {})
+        if (tolerant := ignoring_computed_fields(schema, {})) != schema:
+            with suppress(TypeError):  # An older pydantic still reads records without such fields.
+                return SchemaValidator(tolerant, _use_prebuilt=False).validate_json
         if schema != adapter.core_schema:
             # By default, pydantic reuses the validator of each model, and ignores the new names.
             return SchemaValidator(schema, _use_prebuilt=False).validate_json

@@ -215,6 +215,34 @@ def test_computed_fields_and_the_names_of_a_struct_are_sent() -> None:
     assert Record(Parcel({}, REFUND)).value.startswith(b'{"type": "Parcel", "sentOn": {}')
 
 
+@pydantic.dataclasses.dataclass(config={"extra": "forbid"})
+class Line:
+    cents: int
+
+    @pydantic.computed_field
+    def tax(self) -> int:
+        return self.cents // 5
+
+
+class Bill(pydantic.BaseModel, extra="forbid", strict=True):
+    day: date
+    lines: list[Line | Bill]
+
+    @pydantic.computed_field(alias="lineCount")
+    def line_count(self) -> int:
+        return len(self.lines)
+
+
+def test_a_model_that_forbids_extra_fields_reads_its_computed_ones() -> None:
+    sent = Bill(day=date.max, lines=[Line(10), Bill(day=date.min, lines=[])])
+    value = Record(sent).value
+    read = Decoding(Bill).record(consumed(value), 1).data
+    assert (vars(read), read.model_fields_set) == (vars(sent), {"day", "lines"})
+    assert vars(read.lines[0]) == {"cents": 10}
+    with pytest.raises(Reject, match="unknown"):
+        Decoding(Bill).record(consumed(value.replace(b"lineCount", b"unknown")), 1)
+
+
 def test_a_secret_is_not_sent_as_asterisks() -> None:
     class Login(pydantic.BaseModel):
         token: pydantic.SecretStr
