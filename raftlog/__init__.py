@@ -98,10 +98,12 @@ if TYPE_CHECKING:
     from raftlog.client.errors import NotFound as NotFound
     from raftlog.client.errors import Refused as Refused
     from raftlog.client.errors import Unreachable as Unreachable
+    from raftlog.records.record import JobRecord as JobRecord
     from raftlog.records.record import Record as Record
     from raftlog.records.record_file import RecordFile as RecordFile
     from raftlog.tables.api import read as read
     from raftlog.tables.api import write as write
+    from raftlog.working.api import awork as awork
     from raftlog.working.api import work as work
     from raftlog.working.delays import Retry as Retry
     from raftlog.working.handlers import Reject as Reject
@@ -117,10 +119,12 @@ _ERRORS: Final = (
 )
 _MODULES: Final = {
     "Admin": "api",
+    "JobRecord": "records.record",
     "Record": "records.record",
     "RecordFile": "records.record_file",
     "Reject": "working.handlers",
     "Retry": "working.delays",
+    "awork": "working.api",
     "work": "working.api",
     **dict.fromkeys(_ERRORS, "client.errors"),
     **dict.fromkeys(("read", "write"), "tables.api"),
@@ -131,6 +135,7 @@ __all__ = [
     "AlreadyExists",
     "ClientError",
     "InvalidArgument",
+    "JobRecord",
     "NotAuthorized",
     "NotFound",
     "Record",
@@ -139,6 +144,7 @@ __all__ = [
     "Reject",
     "Retry",
     "Unreachable",
+    "awork",
     "read",
     "work",
     "write",

@@ -7,15 +7,19 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from types import FunctionType
 from typing import Final, Self, TypeVar
+from weakref import WeakValueDictionary
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.default_cluster import cluster_of_call
+from raftlog.client.default_cluster import cluster_of_call, servers_of_test
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import INLINE, TIMEOUT_S_DEFAULT, Session, parse_servers
 
 from .checked_calls import seconds_of, with_checks
 
 TIMEOUT_S_MAX: Final = 1_000_000  # Requests have it in milliseconds, in 32 bits.
+
+# The clients that were created without an address. The key is `id`: a subclass may be unhashable.
+_default_clients: Final[WeakValueDictionary[int, Connected]] = WeakValueDictionary()
 
 
 class Connected:
@@ -71,6 +75,9 @@ class Connected:
         except ClientError as error:
             raise InvalidArgument(str(error)) from None
         self._use(session)
+        if bootstrap_servers is None:
+            self._first_session = session
+            _default_clients[id(self)] = self
 
     def __init_subclass__(cls) -> None:
         """Add the common checks to the public methods of a family."""
@@ -102,6 +109,19 @@ class Connected:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def redirect_default_clients() -> None:
+    """Move each client without an address to the running test's cluster, or back after the test."""
+    servers = servers_of_test()
+    for reference in _default_clients.valuerefs():
+        if (client := reference()) is None:
+            continue
+        session = client._first_session
+        if servers is not None:
+            session = Session(servers, timeout_s=session.timeout_s, config_argument=INLINE)
+        client.close()
+        client._use(session)
 
 
 def _servers_of(given: str | Iterable[str]) -> str:

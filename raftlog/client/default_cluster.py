@@ -11,6 +11,13 @@ from .session import BOOTSTRAP_DEFAULT
 
 CONFIG_VARIABLE: Final = "RAFTLOG_CLIENT_CONFIG"
 BOOTSTRAP_VARIABLE: Final = "KAFKA_BOOTSTRAP_SERVERS"
+# The fixture `raftlog_default_cluster` sets this. As a variable, it also reaches child processes.
+TEST_SERVERS_VARIABLE: Final = "TEST_SERVERS_OF_RAFTLOG"
+
+
+def servers_of_test() -> str | None:
+    """Return the address with which a running test replaces each default cluster."""
+    return os.environ.get(TEST_SERVERS_VARIABLE) or None
 
 
 def choose_cluster(
@@ -48,6 +55,8 @@ def choose_cluster(
 
 def cluster_of_call(servers: Any, config: Any) -> tuple[Any, Any]:
     """Complete the arguments `bootstrap_servers` and `client_config`. `Admin` checks them later."""
+    if servers is None and (replacement := servers_of_test()):
+        return replacement, None  # The client properties belong to the real cluster.
     if servers is None and isinstance(config, Mapping):
         servers = config.get(
             "bootstrap.servers", os.environ.get(BOOTSTRAP_VARIABLE, BOOTSTRAP_DEFAULT)

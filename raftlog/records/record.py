@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass
 from datetime import datetime, timedelta
-from typing import Any, ClassVar, Final, Protocol, TypeAlias, TypeGuard
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Protocol, TypeAlias, TypeGuard
 from uuid import UUID
 
 from raftlog.admin.arguments import EPOCH, MILLISECOND, timestamp_of, whole_number
@@ -125,17 +125,31 @@ class ConsumedRecord(Record):
     __hash__ = Record.__hash__
 
 
-class JobRecord(ConsumedRecord):
+if TYPE_CHECKING:
+    # The default keeps a bare `JobRecord` valid. Python's own TypeVar has one only from 3.13 on.
+    from typing_extensions import TypeVar
+
+    Data = TypeVar("Data", default=Any)
+else:
+    from typing import TypeVar
+
+    Data = TypeVar("Data")
+
+
+class JobRecord(ConsumedRecord, Generic[Data]):
     """The `ConsumedRecord` that a handler of `work` gets.
 
     `attempt` counts from 1. `data` is the value as `value_type` and `registry` have decoded it, or
     None for a tombstone.
+
+    With the annotation `JobRecord[Order]`, a type checker knows that `data` is an `Order`. If the
+    topic has tombstones, write `JobRecord[Order | None]`. Without a type, `data` is `Any`.
     """
 
     __slots__ = ("attempt", "data")  # They are not fields, so all attempts of a job are equal.
 
     attempt: int
-    data: Any
+    data: Data
 
 
 def record_of(found: Consumed) -> ConsumedRecord:

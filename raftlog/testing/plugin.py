@@ -1,9 +1,10 @@
 """The pytest fixtures, and the state of the clusters in the report of a failed test.
 
 raftlog_cluster           a new cluster for each test
+raftlog_default_cluster   the same, and clients without an address use it
 raftlog_shared_cluster    one cluster for the whole run, reset before each test that uses it
 raftlog_cluster_factory   clusters of any size, closed after the test
-raftlog_cluster_options   override it to choose the size and the settings of the first two
+raftlog_cluster_options   override it to choose the size and the settings of the first three
 
 With pytest-xdist, each worker has its own clusters. pytest loads this module in every project where
 raftlog is installed, so it imports the rest only when a fixture is used.
@@ -60,6 +61,30 @@ def raftlog_cluster(raftlog_cluster_options: dict[str, Any]) -> Iterator[Cluster
 
     with Cluster(**raftlog_cluster_options) as cluster:
         yield cluster
+
+
+@pytest.fixture
+def raftlog_default_cluster(raftlog_cluster: Cluster) -> Iterator[Cluster]:
+    """`raftlog_cluster`, as the cluster of each `Admin` and worker without `bootstrap_servers`.
+
+    This includes an `Admin` that exists already. Workers skip their pauses and delays. With
+    `until_empty`, they raise the error of a handler that keeps failing.
+    """
+    from raftlog.admin.connected import redirect_default_clients
+    from raftlog.client import default_cluster
+    from raftlog.working.delays import SKIP_VARIABLE
+
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv(default_cluster.TEST_SERVERS_VARIABLE, raftlog_cluster.bootstrap_servers)
+            patch.setenv(SKIP_VARIABLE, raftlog_cluster.cluster_id)
+            # Commands and the program's other Kafka clients read these two.
+            patch.setenv(default_cluster.BOOTSTRAP_VARIABLE, raftlog_cluster.bootstrap_servers)
+            patch.delenv(default_cluster.CONFIG_VARIABLE, raising=False)
+            redirect_default_clients()
+            yield raftlog_cluster
+    finally:
+        redirect_default_clients()
 
 
 @pytest.fixture(scope="session")

@@ -2,13 +2,18 @@
 
 A job uses an attempt only by running, and a job that waits holds up no other.
 
-api.py          `work`: checks the arguments, and waits for the cluster
+api.py          `work` and `awork`: checks the arguments, and waits for the cluster
+caller.py       lets `awork` wait for its worker, and stop it
 group_setup.py  gives the group the settings and the dead-letter topic that it lacks
 worker.py       the loop: fetches as many jobs as there are free threads, and reports their ends
 fetched_jobs.py turns the answer to a fetch into jobs
 locks.py        tracks the locks that the worker holds, and what to tell the brokers about them
-handlers.py     calls the user's function in threads
+handlers.py     calls the user's function, in a thread or as a task
+job_threads.py  the threads for those calls
+spans.py        continues the publisher's trace in each call
 decoding.py     decodes a value for that function
+computed_fields.py     lets a pydantic model read the computed fields that it has written
+lasting_errors.py      shows a test the error of a handler that keeps failing
 django_connections.py  closes Django's old connections around each call
 ordered/        the worker for `ordered=True`, in a consumer group
 """

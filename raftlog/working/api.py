@@ -1,7 +1,8 @@
-"""`raftlog.work`."""
+"""`raftlog.work` and `raftlog.awork`."""
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import math
 import os
@@ -9,12 +10,13 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any, Final
 
 from raftlog.admin.arguments import Names, names_of, one_name, whole_number
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.client.brokers import is_retriable
-from raftlog.client.default_cluster import cluster_of_call
+from raftlog.client.default_cluster import cluster_of_call, servers_of_test
 from raftlog.client.errors import ClientError, InvalidArgument, Transient
 from raftlog.client.interrupts import Interrupts
 from raftlog.client.session import TIMEOUT_S_DEFAULT
@@ -23,9 +25,11 @@ from raftlog.records.record import JobRecord
 from raftlog.records.share_groups.share_membership import GroupGone
 
 from . import logger
+from .caller import Caller
 from .decoding import Decoding
 from .group_setup import GroupSetup
 from .handlers import Handlers
+from .lasting_errors import LastingErrors
 from .ordered.group import OrderedGroup
 from .ordered.worker import OrderedWorker
 from .worker import Worker
@@ -65,7 +69,7 @@ def work(
     Args:
         topic: One or more names.
         handler: A function or an `async def` function that takes the record. It never runs in the
-            thread that has called `work`.
+            thread that has called `work`. Each call starts with empty context variables.
         group: The name of the group. Its workers share the jobs.
         ordered: Run the records of each partition one after the other, in a consumer group instead
             of a share group. A record that fails holds up its partition until it succeeds or is
@@ -91,6 +95,86 @@ def work(
         ClientError: The login fails, the cluster has no share groups, or the group is of another
             type.
     """
+    _work(
+        topic,
+        handler,
+        group=group,
+        ordered=ordered,
+        threads=threads,
+        time_limit_s=time_limit_s,
+        value_type=value_type,
+        registry=registry,
+        until_empty=until_empty,
+        stop=stop,
+        bootstrap_servers=bootstrap_servers,
+        client_config=client_config,
+        timeout_s=timeout_s,
+    )
+
+
+async def awork(
+    topic: Names,
+    handler: Callable[[JobRecord], object],
+    *,
+    group: str,
+    ordered: bool = False,
+    threads: int = 1,
+    time_limit_s: float = 1800,
+    value_type: Any = None,
+    registry: str | None = None,
+    until_empty: bool = False,
+    stop: asyncio.Event | threading.Event | None = None,
+    bootstrap_servers: str | Iterable[str] | None = None,
+    client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None = None,
+    timeout_s: float = TIMEOUT_S_DEFAULT,
+) -> None:
+    """Do what `work` does, inside an asyncio program. The arguments and errors are the same.
+
+    An `async def` handler runs in the caller's event loop, so it can use the program's connections.
+    Up to `threads` jobs run at a time, as tasks. A plain function runs in a thread. Each call
+    starts with a copy of the caller's context variables.
+
+    To stop the worker, cancel the call or set `stop`. The running jobs are not cancelled: the call
+    waits for them, and only then raises CancelledError or returns. It does not handle signals.
+    """
+    caller = Caller()
+    worker = partial(
+        _work,
+        topic,
+        handler,
+        group=group,
+        ordered=ordered,
+        threads=threads,
+        time_limit_s=time_limit_s,
+        value_type=value_type,
+        registry=registry,
+        until_empty=until_empty,
+        stop=stop,
+        bootstrap_servers=bootstrap_servers,
+        client_config=client_config,
+        timeout_s=timeout_s,
+        caller=caller,
+    )
+    await caller.wait_for(worker)
+
+
+def _work(
+    topic: Names,
+    handler: Callable[[JobRecord], object],
+    *,
+    group: str,
+    ordered: bool,
+    threads: int,
+    time_limit_s: float,
+    value_type: Any,
+    registry: str | None,
+    until_empty: bool,
+    stop: asyncio.Event | threading.Event | None,
+    bootstrap_servers: str | Iterable[str] | None,
+    client_config: str | os.PathLike[str] | Mapping[str, str | int | bool] | None,
+    timeout_s: float,
+    caller: Caller | None = None,
+) -> None:
     topics = names_of(topic, "topic")
     if not topics or not one_name(group, "group").strip():
         raise InvalidArgument("name a group and at least one topic")
@@ -112,7 +196,13 @@ def work(
         threads=threads,
         time_limit_s=limit_s,
         grace_s=math.inf if ordered else None,
+        group=group,
+        caller=caller,
+        decoding_blocks=registry is not None,
     )
+    lasting_errors = LastingErrors()
+    if until_empty and servers == servers_of_test():
+        handlers.on_error = lasting_errors.note
 
     def join() -> Worker | OrderedWorker:
         queue = setup.prepare(group, topics)
@@ -122,12 +212,18 @@ def work(
 
         if isinstance(setup, OrderedGroup):
             return OrderedWorker(setup, queue, handlers, is_done=is_done)
+        lasting_errors.attempts_max = queue.attempts_max
         return Worker(setup.session(), queue, handlers, is_done=is_done)
 
     with closing(handlers), Interrupts(is_impatient=True) as signals:
 
         def should_stop() -> bool:
-            return signals.count > 0 or (stop is not None and stop.is_set())
+            return (
+                signals.count > 0
+                or (stop is not None and stop.is_set())
+                or (caller is not None and caller.wants_stop)
+                or (ordered and lasting_errors.first is not None)
+            )
 
         while not should_stop():
             try:
@@ -141,6 +237,8 @@ def work(
                 logger.warning("waiting for the cluster: %s", error)
                 time.sleep(SEARCH_PAUSE_S_MAX)
         signals.count = 0  # The signal is handled, and must not become a KeyboardInterrupt.
+    if lasting_errors.first is not None:
+        raise lasting_errors.first
 
 
 def _check_handler(handler: Callable[..., object]) -> None:

@@ -1,4 +1,4 @@
-"""Calls the user's function for each job, in threads."""
+"""Calls the user's function for each job: a plain one in a thread, and a coroutine as a task."""
 
 from __future__ import annotations
 
@@ -6,26 +6,30 @@ import asyncio
 import inspect
 import math
 import socket
-import threading
 import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import nullcontext, suppress
-from queue import SimpleQueue
-from typing import Final
+from contextlib import ExitStack, closing, nullcontext, suppress
+from contextvars import Context
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
 
 from raftlog.client.errors import ClientError
 from raftlog.protocol.letter_headers import Failure
 from raftlog.records.record import JobRecord
 from raftlog.records.text.lines import Consumed
 from raftlog.system.clocks import monotonic_s
-from raftlog.system.loops import new_loop
 
 from . import logger
+from .caller import Caller
 from .django_connections import close_connections, own_orm_thread, uses_django
+from .job_threads import JobThreads, LoopThread
 from .locks import Job
+from .spans import end_span, start_span
 
 GRACE_S_MIN: Final = 10.0
+DECODING_THREADS_MAX: Final = 4  # They serve all coroutines whose decoding may block.
 HUNG_MAX: Final = 100  # The most threads that may replace those of calls over the time limit.
 
 
@@ -49,11 +53,23 @@ def _unwrapped(error: BaseException) -> BaseException:
     return error
 
 
+@dataclass(slots=True, eq=False)
+class _Call:
+    """One call of the handler, for the current record of a job."""
+
+    job: Job
+    context: Context
+    span: Any = None
+    task: asyncio.Task[None] | None = None  # The loop keeps only a weak reference.
+    error: BaseException | None = None
+
+
 class Handlers:
     """The running jobs. Call `close` at the end.
 
-    The threads are daemons, unlike those of a ThreadPoolExecutor, so that a hung call does not keep
-    the process alive. All coroutines run in one event loop, so that they can share connections.
+    All coroutines run in one event loop, so that they can share connections, and hold no thread.
+    With a `caller`, that is its loop, and each call gets a copy of its context. Otherwise each call
+    gets an empty context.
 
     A function can't be stopped at its time limit. It is `overdue` then, and frees its place, but
     the job fails only after `grace_s` more. Until then no retry starts, so a late success counts.
@@ -67,14 +83,20 @@ class Handlers:
         threads: int,
         time_limit_s: float,
         grace_s: float | None = None,
+        group: str = "",
+        caller: Caller | None = None,
+        decoding_blocks: bool = False,
     ) -> None:
         self.running: set[Job] = set()
         self.overdue: set[Job] = set()
         self.on_end: Callable[[], None] = lambda: None  # Wakes the worker, from any thread.
+        self.on_error: Callable[[Job, BaseException], None] = lambda job, error: None
         self.longest_s: float | None = None  # The longest call that has succeeded.
         self._handler = handler
         self._is_async = inspect.iscoroutinefunction(handler)
         self._decode = decode
+        self._decoding_blocks = decoding_blocks
+        self._group = group
         self._threads = threads
         self._time_limit_s = time_limit_s
         self._too_slow = f"it ran for time_limit_s={time_limit_s:g}"
@@ -82,18 +104,21 @@ class Handlers:
         self._waiting: deque[Job] = deque()  # Only a late answer brings more jobs than fit.
         # The jobs that have succeeded after their grace period, and need no other run.
         self.succeeded_late: deque[Consumed | None] = deque(maxlen=HUNG_MAX)
-        self._starting: SimpleQueue[Job | None] = SimpleQueue()
         self._ended: deque[tuple[Job, BaseException | None]] = deque()
-        self._thread_count = 0
         self._call_count = 0  # The calls that have not returned, even those over the time limit.
-        self._loop = new_loop()
-        self._closing = asyncio.Event()
-        threading.Thread(target=self._run_loop, name="raftlog-async-jobs", daemon=True).start()
+        self._in_loop: set[_Call] = set()
+        self._pool = JobThreads(self._run_in_thread, count_max=self._threads_needed)
+        self._owned = ExitStack()
+        if caller is None:
+            self._loop = self._owned.enter_context(closing(LoopThread())).loop
+            self._context = Context()
+        else:
+            self._loop = caller.loop
+            self._context = caller.context
 
     def close(self) -> None:
-        for _ in range(self._thread_count):
-            self._starting.put(None)
-        self._loop.call_soon_threadsafe(self._closing.set)
+        self._pool.close()
+        self._owned.close()
 
     @property
     def free_count(self) -> int:
@@ -116,11 +141,17 @@ class Handlers:
 
     def take_ended(self) -> Iterator[tuple[Job, BaseException | None]]:
         """Yield the jobs that have ended or are past their grace period, each with its error."""
+        while self._in_loop and self._loop.is_closed():
+            call = self._in_loop.pop()
+            call.error = RuntimeError("the event loop was closed before the job had ended")
+            self._finish(call)
         while self._ended:
             job, error = self._ended.popleft()
             self._call_count -= 1
             if job in self.running:
-                yield self._end(job), None if error is None else _unwrapped(error)
+                if error is not None:
+                    self.on_error(job, error)
+                yield self._end(job), error
             elif error is None:
                 logger.warning("job %s has succeeded long after time_limit_s; raise that", job)
                 self.succeeded_late.append(job.record)
@@ -151,49 +182,89 @@ class Handlers:
         while self._waiting and self._busy_count < self._threads:
             job = self._waiting.popleft()
             job.deadline_s = monotonic_s() + self._time_limit_s
-            self._starting.put(job)
             self._call_count += 1
-            if self._call_count > self._thread_count:
-                self._thread_count += 1
-                threading.Thread(target=self._serve, name="raftlog-job", daemon=True).start()
+            if self._starts_in_loop():
+                self._send_to_loop(self._new_call(job))
+            else:
+                self._pool.submit(job)
 
-    def _serve(self) -> None:
-        while (job := self._starting.get()) is not None:
-            self._ended.append((job, self._run(job)))
-            self.on_end()
-        close_connections(is_thread_ending=True)
+    def _starts_in_loop(self) -> bool:
+        # A model's validator may query Django's database, which Django refuses in an event loop.
+        return self._is_async and not self._decoding_blocks and not uses_django()
 
-    def _run(self, job: Job) -> BaseException | None:
-        """Handle the records of a job until one fails, and return its error."""
-        try:
-            while (result := self._call(job)) is None:
-                if not self._advance(job):
-                    return None
-            # As the task's result, an error would keep the handler's variables in a cycle.
-            errors: list[BaseException] = []
-            awaited = self._run_async(job, result, errors)
-            asyncio.run_coroutine_threadsafe(awaited, self._loop).result()
-            return errors.pop() if errors else None
-        except BaseException as error:
-            return error
+    def _threads_needed(self) -> int:
+        return min(self._call_count, DECODING_THREADS_MAX) if self._is_async else self._call_count
 
-    async def _run_async(
-        self, job: Job, result: Awaitable[object] | None, errors: list[BaseException]
-    ) -> None:
-        """Continue `_run` in the event loop, without a change of threads for each record."""
-        try:
-            while True:
+    def _new_call(self, job: Job) -> _Call:
+        return _Call(job, self._context.copy())
+
+    def _run_in_thread(self, job: Job) -> None:
+        """Handle the records of a job until it ends, or until a result has to be awaited."""
+        while True:
+            call = self._new_call(job)
+            try:
+                result = call.context.run(self._call_handler, call)
                 if result is not None:
-                    async with own_orm_thread() if uses_django() else nullcontext():
-                        await self._await(job, result)
-                if not self._advance(job):
+                    self._send_to_loop(call, result)
                     return
-                if self._is_async:
-                    result = self._call(job)
-                else:
-                    result = await asyncio.to_thread(self._call, job)
+            except BaseException as error:
+                call.error = error
+            if not self._finish(call):
+                return
+
+    def _send_to_loop(self, call: _Call, result: Awaitable[object] | None = None) -> None:
+        self._in_loop.add(call)
+        with suppress(RuntimeError):  # The loop is closed, so `take_ended` fails the call.
+            self._loop.call_soon_threadsafe(self._start_task, call, result)
+
+    def _start_task(self, call: _Call, result: Awaitable[object] | None = None) -> None:
+        # The task copies the current context. Not every task factory takes one as an argument.
+        call.task = call.context.run(self._loop.create_task, self._run_in_loop(call, result))
+        call.task.add_done_callback(partial(self._task_ended, call))
+
+    async def _run_in_loop(self, call: _Call, result: Awaitable[object] | None) -> None:
+        """Await the handler. `result` is None unless a thread has already called it."""
+        try:
+            if result is None:
+                result = self._call_handler(call)
+            if result is not None:
+                async with own_orm_thread() if uses_django() else nullcontext():
+                    await self._await(call.job, result)
         except BaseException as error:
-            errors.append(error)
+            # As the task's result, an error would keep the handler's variables in a cycle.
+            call.error = error
+            if isinstance(error, KeyboardInterrupt):
+                raise  # Ctrl-C is meant for the program that runs the loop.
+
+    def _task_ended(self, call: _Call, task: asyncio.Task[None]) -> None:
+        self._in_loop.remove(call)
+        try:
+            task.exception()
+        except asyncio.CancelledError as error:  # The task was cancelled before its first step.
+            call.error = error
+        if not self._finish(call):
+            return
+        if self._starts_in_loop():
+            following = self._new_call(call.job)
+            self._in_loop.add(following)
+            self._start_task(following)
+        else:
+            self._pool.submit(call.job)
+
+    def _finish(self, call: _Call) -> bool:
+        """Return True if the job continues with another record. Otherwise report its end."""
+        error = None if call.error is None else _unwrapped(call.error)
+        call.error = None  # Its traceback refers to the call, which would be a cycle.
+        if call.span is not None:
+            end_span(call.span, error)
+        try:
+            if error is None and self._advance(call.job):
+                return True
+        except Exception as problem:
+            error = problem
+        self._ended.append((call.job, error))
+        self.on_end()
+        return False
 
     def _advance(self, job: Job) -> bool:
         deadline_s = monotonic_s() + self._time_limit_s
@@ -203,9 +274,11 @@ class Handlers:
         job.deadline_s = deadline_s
         return job.advance()
 
-    def _call(self, job: Job) -> Awaitable[object] | None:
+    def _call_handler(self, call: _Call) -> Awaitable[object] | None:
         """Call the handler, and return its result if that has to be awaited."""
+        job = call.job
         assert job.record is not None
+        call.span = start_span(job.record, self._group)
         close_connections()
         try:
             result = self._handler(self._decode(job.record, job.attempt))
@@ -229,11 +302,3 @@ class Handlers:
             if limit.expired():
                 error.args = (self._too_slow,)
             raise
-
-    def _run_loop(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop):
-            closed = self._loop.create_task(self._closing.wait())
-            while not closed.done():
-                # These leave the loop if a job's own task raises them. The job gets them too.
-                with suppress(SystemExit, KeyboardInterrupt):
-                    self._loop.run_until_complete(closed)

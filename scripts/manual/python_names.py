@@ -70,6 +70,7 @@ def library() -> str:
         *reference.section(raftlog.write),
         "## Work queues",
         *reference.section(raftlog.work),
+        *reference.section(raftlog.awork),
     ]
     blocks += [
         "## Errors",

@@ -9,19 +9,19 @@ from contextlib import contextmanager
 import pytest
 from fastapi.testclient import TestClient
 
-from raftlog.testing import Cluster
-
 from . import billing, invoices, web
 
 ORDER = {"id": "A-1", "customer": "anna", "cents": 1200}
 
 
 @pytest.fixture
-def cluster(monkeypatch):
-    with Cluster(nodes=1) as cluster:
-        monkeypatch.delenv("RAFTLOG_CLIENT_CONFIG", raising=False)
-        monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
-        yield cluster
+def raftlog_cluster_options():
+    return {"nodes": 1}
+
+
+@pytest.fixture(autouse=True)
+def cluster(raftlog_default_cluster):
+    return raftlog_default_cluster
 
 
 @pytest.fixture

@@ -8,7 +8,12 @@ from __future__ import annotations
 import re
 
 from raftlog_cli.commands.docs import read_page
-from shop.test_shop import client, cluster, test_an_order_gets_a_bill_and_an_invoice  # noqa: F401
+from shop.test_shop import (  # noqa: F401
+    client,
+    cluster,
+    raftlog_cluster_options,
+    test_an_order_gets_a_bill_and_an_invoice,
+)
 
 from tests.manual_pages import ROOT, blocks
 
@@ -28,4 +33,4 @@ def test_the_guide_quotes_the_shop() -> None:
 def test_the_shop_imports_only_public_modules() -> None:
     source = "".join(path.read_text(encoding="utf-8") for path in SHOP.glob("*.py"))
     imported = re.findall(r"(?m)^(?:from|import) (raftlog\S*)", source)
-    assert set(imported) == {"raftlog", "raftlog.testing"}
+    assert set(imported) == {"raftlog"}

@@ -1,0 +1,72 @@
+"""The fixture `raftlog_default_cluster`. A second cluster plays the developer's own."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import raftlog
+from raftlog.client.profiles import Profile, Profiles, write_profiles
+from raftlog.testing import Cluster
+from tests.waiting import WAIT_S
+
+
+@pytest.fixture
+def raftlog_cluster_options() -> dict[str, Any]:
+    return {"nodes": 1}
+
+
+@pytest.fixture
+def admins(tmp_path) -> Iterator[list[raftlog.Admin]]:
+    """Clients that have found the real cluster in each way, and use it before and after a test."""
+    with Cluster(1) as real:
+        real.create_topic("jobs")
+        servers = real.bootstrap_servers
+        file = tmp_path / "app.conf"
+        file.write_text(f"bootstrap.servers={servers}\n", encoding="utf-8")
+        admins = [raftlog.Admin(client_config=file, timeout_s=WAIT_S)]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+            write_profiles(Profiles({"real": Profile(servers, None)}, "real"))
+            admins.append(raftlog.Admin(timeout_s=WAIT_S))
+            for name, value in (
+                ("KAFKA_BOOTSTRAP_SERVERS", servers),
+                ("RAFTLOG_CLIENT_CONFIG", file),
+            ):
+                patch.setenv(name, str(value))
+                admins.append(raftlog.Admin(timeout_s=WAIT_S))
+        for admin in admins:
+            admin.produce("jobs", ["real"])
+        yield admins
+        for admin in admins:
+            with admin:
+                admin.produce("jobs", ["real"])
+        assert [record.value for record in real.records("jobs")] == [b"real"] * 8
+
+
+def test_clients_without_an_address_follow_it(admins, raftlog_default_cluster, tmp_path) -> None:
+    raftlog_default_cluster.create_topic("jobs")
+    file = tmp_path / "app.conf"
+    for admin in [*admins, raftlog.Admin(client_config=file, timeout_s=WAIT_S)]:
+        admin.produce("jobs", ["test"])
+    jobs = []
+    raftlog.work("jobs", jobs.append, group="jobs", client_config=file, until_empty=True)
+    assert [job.value for job in jobs] == [b"test"] * 5
+    assert "127.0.0.1:1'" in repr(raftlog.Admin("127.0.0.1:1"))
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_a_lasting_error_is_raised(raftlog_default_cluster: Cluster, ordered: bool) -> None:
+    def handle(job: raftlog.JobRecord[str]) -> None:
+        if job.data == "rejected":
+            raise raftlog.Reject
+        if job.data == "broken" or job.attempt == 1:
+            raise KeyError(job.data)
+
+    raftlog_default_cluster.create_topic("jobs")
+    with raftlog.Admin(timeout_s=WAIT_S) as admin:
+        admin.produce("jobs", ["rejected", "flaky", "broken"])
+    with pytest.raises(KeyError, match=r"broken'\nJob jobs-0@2 has failed in attempt 10"):
+        raftlog.work("jobs", handle, group="g", value_type=str, ordered=ordered, until_empty=True)
