@@ -14,7 +14,7 @@ API messages
     schema_modules.py     loads those schemas quickly
     newer.py              lists the APIs and versions that kio lacks
     newer_schemas.py      their schemas, with api_versions_schema.py and share_offset_schemas.py
-    share_failure_schemas.py  acknowledgements that say why a job has failed
+    share_failure_schemas.py  why a job has failed, and claims of locks
     commit_failure_schema.py  commits that say the same for an ordered worker
 
 Record batches

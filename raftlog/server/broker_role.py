@@ -607,6 +607,7 @@ class BrokerRole:
 
         Takes up to LEAVE_TIMEOUT_MS.
         """
+        await self.share_groups.leave()
         if (
             self.lifecycle is not None
             and self.is_serving

@@ -7,6 +7,7 @@ group_setup.py  gives the group the settings and the dead-letter topic that it l
 worker.py       the loop: fetches as many jobs as there are free threads, and reports their ends
 fetched_jobs.py turns the answer to a fetch into jobs
 locks.py        tracks the locks that the worker holds, and what to tell the brokers about them
+claims.py       keeps those locks through a restart of a broker, or a change of leader
 handlers.py     calls the user's function in threads
 decoding.py     decodes a value for that function
 django_connections.py  closes Django's old connections around each call

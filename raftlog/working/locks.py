@@ -9,6 +9,7 @@ from typing import Final
 
 from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import Code
+from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.protocol.letter_headers import NO_FAILURE, Failure
 from raftlog.records.fetching.broker_threads import Address
 from raftlog.records.share_groups.acquired import ACCEPTED, REJECTED, RENEWED, Acknowledgement
@@ -59,10 +60,18 @@ class Lock:
     job: Job
     address: Address
     renewed_s: float  # When it was taken or renewed. Infinite if it must never be renewed.
+    log_epoch: int = NO_LEADER_EPOCH  # Only a broker that grants claims tells it.
     sent: int | None = None  # The acknowledgement in the open request.
     resend_s: float = 0.0
     # One lost lock fails all acknowledgements of its partition, so a doubtful one is sent alone.
     is_doubtful: bool = False
+    # True if the leader may not know the lock. Nothing is acknowledged until a claim is granted.
+    needs_claim: bool = False
+    claimed_s: float = -math.inf  # When its last claim was answered.
+
+    @property
+    def is_claimable(self) -> bool:
+        return self.log_epoch != NO_LEADER_EPOCH
 
 
 class Locks:
@@ -75,7 +84,7 @@ class Locks:
     def add(self, place: SharePlace, offset: int, lock: Lock) -> bool:
         """Note a delivery. Return False if this worker is running the job, or has finished it.
 
-        That happens after a failover, because a new leader knows no locks.
+        That happens after a failover, if the worker could not reclaim the lock.
         """
         key = place, offset
         former = self.held[key].job if key in self.held else self._lost.pop(key, None)
@@ -90,7 +99,11 @@ class Locks:
 
     def take_due(self, address: Address, *, now_s: float, renewal_s: float) -> Acknowledgements:
         """Return what to tell a broker now. Pass its answer to `answered`."""
-        locks = {key: lock for key, lock in self.held.items() if lock.address == address}
+        locks = {
+            key: lock
+            for key, lock in self.held.items()
+            if lock.address == address and not lock.needs_claim
+        }
         # When one lock is due, those that are half due are renewed too, to save requests.
         if any(now_s - lock.renewed_s >= renewal_s for lock in locks.values()):
             renewal_s /= 2
@@ -133,20 +146,28 @@ class Locks:
                 lock.resend_s = now_s + RESEND_PAUSE_S
             elif error.code == Code.INVALID_RECORD_STATE and not lock.is_doubtful:
                 lock.is_doubtful = True
+                lock.needs_claim = lock.is_claimable
             elif error.code == Code.INVALID_RECORD_STATE and is_renewal:
                 # The group may only forbid renewals, so the job's end is still reported.
                 lock.renewed_s = math.inf
                 logger.warning("a job may run twice, as its lock can't be renewed: %s", error)
+            elif error.code != Code.INVALID_RECORD_STATE and lock.is_claimable:
+                lock.needs_claim = True
             else:
                 lost.setdefault(error, []).append(key)
         for error, keys in lost.items():
-            self._lose(keys, error)
+            self.lose(keys, error)
 
     def session_ended(self, address: Address, error: ClientError) -> None:
-        if keys := [key for key, lock in self.held.items() if lock.address == address]:
-            self._lose(keys, error)
+        locks = {key: lock for key, lock in self.held.items() if lock.address == address}
+        for lock in locks.values():
+            lock.sent = None
+            lock.needs_claim = True
+        self.lose([key for key, lock in locks.items() if not lock.is_claimable], error)
 
-    def _lose(self, keys: list[tuple[SharePlace, int]], error: ClientError) -> None:
+    def lose(self, keys: list[tuple[SharePlace, int]], error: ClientError | str) -> None:
+        if not keys:
+            return
         logger.warning("%s may run again, after a lost lock: %s", counted(len(keys), "job"), error)
         for key in keys:
             self._lost[key] = self.held.pop(key).job

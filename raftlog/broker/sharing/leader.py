@@ -9,6 +9,10 @@ write is retried. One write is open at a time, and the next one has all changes 
 
 Fetches that find no records wait here. They are woken one at a time, in arrival order, as long as
 records are available.
+
+Locks are not stored, but raftlog's workers reclaim theirs from a new leader. For them, a leader
+stores where its deliveries end, as an ordinary state of the last record. The next leader reserves
+the unfinished records before that end for RESERVE_MS, and delivers the later ones at once.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -31,15 +36,17 @@ from raftlog.broker.sharing.config import ShareConfig
 from raftlog.broker.sharing.lost_records import forget_lost_records
 from raftlog.config.share import offset_reset_timestamp
 from raftlog.core.coordinators.share.batches import StateBatch
-from raftlog.core.coordinators.share.records import SharePartition
+from raftlog.core.coordinators.share.records import NO_COUNT, NO_OFFSET, SharePartition
 from raftlog.core.coordinators.share.shard import StateWrite, StoredState
 from raftlog.core.sharing.records_in_flight import (
     Acknowledged,
     Acknowledgement,
     Acquired,
+    Claim,
     DeadLetters,
     Range,
     RecordsInFlight,
+    State,
     StoredBatch,
 )
 from raftlog.core.sharing.sessions import ShareSessions
@@ -68,6 +75,9 @@ SPARE_BYTES_MAX: Final = 32 * 1024
 READ_BYTES_MAX: Final = 4 * 1024 * 1024
 RETRY_PAUSE_MS: Final = 500  # After the coordinator has not answered.
 CLOSE_MS_MAX: Final = 2_000
+RESERVE_MS: Final = 5_000  # A worker needs up to two seconds to notice and find a new leader.
+# The end of the deliveries is stored this late. Quick jobs end before, and cost no extra write.
+STORE_END_MS: Final = 100
 
 _FENCED: Final = frozenset({ErrorCode.fenced_leader_epoch, ErrorCode.fenced_state_epoch})
 
@@ -181,6 +191,10 @@ class SharePartitionLeader:
         # Not None while the stored state is being compared with this one.
         self._verified: asyncio.Future[None] | None = None
         self._stored_start: Offset = -1
+        self._stored_end: Offset = -1  # The next leader reserves the records before this offset.
+        self._claimable_end: Offset = -1  # Members may reclaim the records before this offset.
+        self._end_timer: Timer | None = None
+        self.load_ended = asyncio.Event()
         self._writing = OccasionalWork(self._write, f"storing the state of {key}")
         self._background = BackgroundTasks()
         self._background.spawn(self._load(), name=f"loading the state of {key}")
@@ -219,10 +233,11 @@ class SharePartitionLeader:
         for _, future in self._decided:
             _answer(future, self.error)
         self._decided.clear()
-        for timer in (self._timer, self._retry):
+        for timer in (self._timer, self._retry, self._end_timer):
             if timer is not None:
                 timer.cancel()
-        self._timer = self._retry = None
+        self._timer = self._retry = self._end_timer = None
+        self.load_ended.set()
         if self._verified is not None:
             _wake(self._verified)
         if self._data is not None:
@@ -282,9 +297,12 @@ class SharePartitionLeader:
         )
         records.log_ends_at(self.partition.log.log_end_offset)
         self._stored_start = stored.start_offset
+        self._stored_end = records.end
         # Deadlines are not stored. Begin again, so that a failover shortens no wait.
         if not self._has_waited:
             self._unlocked([(records.start, records.end)])
+            self._reserve(records)
+        self.load_ended.set()
 
         # Store where a new group begins, so that the next leader begins at the same offset.
         if stored.start_offset < 0:
@@ -506,6 +524,68 @@ class SharePartitionLeader:
             return 0
         return max(self._clock.wall_ms() - parse_header(found).largest_known_ms, 0) if found else 0
 
+    # --- Keeping locks through a change of leader ---
+
+    def _reserve(self, records: RecordsInFlight) -> None:
+        if records.unfinished_count and self._sessions.may_reclaim(self.key.group_id):
+            until_ms = self._clock.expiry_ms() + RESERVE_MS
+            records.reserve(until_ms=until_ms)
+            self._set_timer(until_ms)
+
+    def reclaim(self, member: str, claims: Sequence[Claim]) -> Acquired:
+        """Return the claimed records whose locks the member has now, without their batches.
+
+        Raises CoordinatorNotAvailable, and the errors of `not_current`.
+        """
+        if not self.is_current:
+            raise self.not_current()
+        if self.records is None:
+            raise CoordinatorNotAvailable(f"the state of share partition {self.key} is loading")
+        rules = self.config().rules
+        now_ms = self._clock.expiry_ms()
+        granted = []
+        for claim in filter(self._is_same_record, claims):
+            has_lock = self.records.reclaim(member, claim, rules, now_ms=now_ms)
+            if has_lock:
+                granted.append((claim.offset, claim.offset, claim.deliveries))
+        self._set_timer(now_ms + rules.lock_ms)
+        return Acquired(granted, b"")
+
+    def _is_same_record(self, claim: Claim) -> bool:
+        """False if an unclean election may have given the offset to another record."""
+        epoch, end = self.partition.log.end_offset_for_epoch(claim.log_epoch)
+        return epoch == claim.log_epoch and claim.offset < end
+
+    @property
+    def has_unstored_end(self) -> bool:
+        """True if the next leader would not reserve all records that members may reclaim."""
+        return self.error is None and self._claimable_end > self._stored_end
+
+    def note_claimable(self) -> None:
+        """Note that the records in flight may be reclaimed, and store their end soon."""
+        assert self.records is not None
+        self._claimable_end = self.records.end
+        self._store_end_soon()
+
+    def _store_end_soon(self) -> None:
+        if self._end_timer is None and self.has_unstored_end:
+            due = partial(self._end_due, self._claimable_end)
+            self._end_timer = self._clock.call_later(STORE_END_MS, due)
+
+    def _end_due(self, end: Offset) -> None:
+        self._end_timer = None
+        if end > self._stored_end:
+            self._store([(self._claimable_end - 1, self._claimable_end)])
+        else:
+            self._store_end_soon()
+
+    async def store_end(self) -> None:
+        """Store the end of the deliveries now. That works until the next leader reads the state."""
+        # The lowest state and count replace nothing, so this write may overlap with others.
+        last = self._claimable_end - 1
+        batch = StateBatch(last, last, State.AVAILABLE, 0)
+        await self._send(NO_OFFSET, NO_COUNT, [batch])
+
     # --- Progress ---
 
     def note_fetch(self, *, now_ms: int) -> None:
@@ -654,15 +734,19 @@ class SharePartitionLeader:
         assert self.records is not None
         snapshot = self.records.snapshot(ranges)
         batches = [StateBatch(*batch) for batch in snapshot.batches]
-        write = StateWrite(
-            self._state_epoch, self._leader_epoch, snapshot.start, snapshot.finished_count, batches
-        )
+        return await self._send(snapshot.start, snapshot.finished_count, batches)
+
+    async def _send(
+        self, start: Offset, finished_count: int, batches: Sequence[StateBatch]
+    ) -> ApiError | None:
+        write = StateWrite(self._state_epoch, self._leader_epoch, start, finished_count, batches)
         try:
             await self._states.write(self.key, write)
         except ApiError as error:
             logger.info("the state of share partition %s could not be stored: %s", self.key, error)
             return _member_error(error)
-        self._stored_start = max(self._stored_start, snapshot.start)
+        self._stored_start = max(self._stored_start, start)
+        self._stored_end = max(self._stored_end, batches[-1].last_offset + 1 if batches else start)
         return None
 
     def _written(

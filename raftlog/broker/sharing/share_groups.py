@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any, Final, Protocol
@@ -27,7 +28,7 @@ from raftlog.broker.sharing.share_fetch import Delivered, ShareFetch
 from raftlog.core.coordinators.share.records import SharePartition
 from raftlog.core.metadata.entities import EMPTY
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
-from raftlog.core.sharing.records_in_flight import Acknowledged, DeadLetters
+from raftlog.core.sharing.records_in_flight import Acknowledged, Claim, DeadLetters
 from raftlog.core.sharing.sessions import INITIAL_EPOCH, Place, ShareSession, ShareSessions
 from raftlog.environment import Clock
 from raftlog.errors import (
@@ -46,6 +47,8 @@ WAITED_MAX: Final = 10_000  # Beyond this, the oldest share partition repeats it
 # A session's first fetch of a partition waits this long for the share coordinator to confirm the
 # state. After that, records are delivered without the confirmation.
 VERIFY_WAIT_MS: Final = 1_000
+LOAD_WAIT_MS: Final = 500  # Claims wait this long for the state. Then the member asks again.
+HAND_OVER_MS_MAX: Final = 1_000  # The longest wait for the share coordinator before a stop.
 FORGET_PAUSE_MS: Final = 500  # How often to check share partitions that are still busy.
 
 
@@ -100,11 +103,23 @@ class ShareGroups:
         self.counts: dict[GroupId, ShareCounts] = {}
         self._connections: dict[ShareSession, tuple[Connection, Callable[[], None]]] = {}
         self._forgetting: set[GroupId] = set()
+        self._is_leaving = False
         self._background = BackgroundTasks()
 
     def start(self) -> None:
         """Subscribe to the metadata. The replica manager must have subscribed before."""
         self._metadata.subscribe(self._metadata_changed)
+
+    async def leave(self) -> None:
+        """Prepare an orderly stop, so that members can reclaim all their locks afterwards."""
+        self._is_leaving = True
+        await self._hand_over(self._partitions.values())
+
+    async def _hand_over(self, partitions: Iterable[SharePartitionLeader]) -> None:
+        writes = [each.store_end() for each in partitions if each.has_unstored_end]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HAND_OVER_MS_MAX / 1000):
+                await asyncio.gather(*writes)
 
     async def close(self) -> None:
         """Answer all waiting fetches, and store what members have acknowledged."""
@@ -216,6 +231,8 @@ class ShareGroups:
         if counts := self.counts.get(session.group):
             counts.left_ms = self._clock.expiry_ms()
             counts.is_planned_end = is_planned
+        if self._is_leaving and session.may_reclaim:
+            return  # This broker closes the connections. A release would use up an attempt.
         for topic_id, index in session.partitions:
             partition = self._partitions.get(SharePartition(session.group, topic_id, index))
             if partition is not None:
@@ -260,8 +277,44 @@ class ShareGroups:
                 (partition.key.topic_id, partition.key.partition): one
                 for partition, one in delivered.items()
             }
+            if session.may_reclaim:
+                await self._note_claimable([each for each in delivered if delivered[each].acquired])
         session.note_served(list(results))
         return results
+
+    async def reclaim(
+        self, session: ShareSession, claims: Mapping[Place, Sequence[Claim]]
+    ) -> Mapping[Place, Delivered]:
+        """Return the claimed records whose locks the member has now, and errors."""
+        results: dict[Place, Delivered] = {}
+        partitions: dict[Place, SharePartitionLeader] = {}
+        for place in claims:
+            try:
+                partitions[place] = self._open(SharePartition(session.group, *place))
+            except ApiError as error:
+                results[place] = Delivered(None, error)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LOAD_WAIT_MS / 1000):
+                for partition in partitions.values():
+                    await partition.load_ended.wait()
+        if session not in self._connections:
+            return {}
+
+        for place, partition in partitions.items():
+            try:
+                results[place] = Delivered(partition.reclaim(session.member, claims[place]))
+            except ApiError as error:
+                results[place] = Delivered(None, error)
+            else:
+                partition.note_claimable()
+        return results
+
+    async def _note_claimable(self, partitions: Sequence[SharePartitionLeader]) -> None:
+        for partition in partitions:
+            partition.note_claimable()
+        # The share coordinator may stop together with this broker, so a later write could fail.
+        if self._is_leaving:
+            await self._hand_over(partitions)
 
     async def _verify(self, session: ShareSession, places: Sequence[Place]) -> None:
         """Check that the loaded share partitions still match their stored state.
@@ -350,6 +403,10 @@ class ShareGroups:
         if delta.changed_partitions or delta.deleted_topics:
             outdated = [each for each in self._partitions.values() if not each.is_current]
             for partition in outdated:
+                if partition.has_unstored_end:
+                    self._background.spawn(
+                        partition.store_end(), name=f"handing over {partition.key}"
+                    )
                 self._drop(partition)
 
     def _drop(self, partition: SharePartitionLeader) -> None:

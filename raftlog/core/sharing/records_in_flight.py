@@ -38,7 +38,7 @@ from msgspec.structs import replace
 from raftlog.core.sharing.spans import Spans
 from raftlog.environment import Buffer
 from raftlog.errors import InvalidRecordState, InvalidRequest
-from raftlog.ids import Offset, ProducerId
+from raftlog.ids import LeaderEpoch, Offset, ProducerId
 from raftlog.protocol.batches import iterate_headers
 from raftlog.protocol.letter_headers import NO_FAILURE, Failure
 
@@ -51,7 +51,7 @@ SPARE_SPANS_MAX: Final = 500
 
 # The kinds of spans.
 _READY: Final = 0  # Can be delivered now.
-_WAITING: Final = 1  # In its back-off.
+_WAITING: Final = 1  # In its back-off, or reserved for its holder.
 _BUSY: Final = 2  # With a member, or on its way to the dead-letter topic.
 _DONE: Final = 3  # Finished, or will be once its acknowledgement is stored.
 
@@ -154,6 +154,14 @@ class Acknowledged(NamedTuple):
     end: Offset
     kind: Acknowledgement
     failure: Failure = NO_FAILURE
+
+
+class Claim(NamedTuple):
+    """A member's statement that it still works on a record."""
+
+    offset: Offset
+    deliveries: int  # The delivery count with which the member got it.
+    log_epoch: LeaderEpoch  # The leader epoch of the last batch in that response.
 
 
 class StoredBatch(NamedTuple):
@@ -514,7 +522,36 @@ class RecordsInFlight:
         """Make the records available that have waited long enough."""
         while self._backoffs and self._backoffs[0][0] <= now_ms:
             _, first, end = heappop(self._backoffs)
-            self._spans.change(first, end, partial(_plain, State.AVAILABLE))
+            self._spans.change(first, end, partial(_after_wait, now_ms))
+
+    # --- Locks of an earlier leader ---
+
+    def reserve(self, *, until_ms: int) -> None:
+        """Let all available records in flight wait, so that their holders can reclaim them."""
+        for first, end, delivery in list(self._spans):
+            if delivery.state is State.AVAILABLE and delivery.deadline_ms < until_ms:
+                self._spans.set(first, end, replace(delivery, deadline_ms=until_ms))
+                heappush(self._backoffs, (until_ms, first, end))
+
+    def reclaim(self, member: str, claim: Claim, rules: Rules, *, now_ms: int) -> bool:
+        """Continue a delivery of an earlier leader. Return True if the member has the lock now.
+
+        A lock that the member already has is not renewed.
+        """
+        spans = self._spans
+        offset = claim.offset
+        if not spans.start <= offset < spans.end + rules.locks_max:
+            return False
+        spans.extend(offset + 1, UNDELIVERED)
+        _, _, delivery = next(spans.between(offset, offset + 1))
+        if delivery.state is State.ACQUIRED:
+            return delivery.member == member
+        # The stored count includes only the deliveries that have ended.
+        if delivery.state is not State.AVAILABLE or delivery.deliveries >= claim.deliveries:
+            return False
+        locked = Delivery(State.ACQUIRED, delivery.deliveries + 1, member, now_ms + rules.lock_ms)
+        spans.set(offset, offset + 1, locked)
+        return True
 
     # --- Expired locks, and changes of the log ---
 
@@ -642,8 +679,8 @@ class RecordsInFlight:
                 state = delivery.state if delivery.next_state is None else delivery.next_state
                 count = delivery.deliveries
                 if state is State.ACQUIRED:
-                    # The record was delivered again meanwhile. Locks are not stored, so store the
-                    # state before that delivery.
+                    # The record is with a member. Locks are not stored, so store the state before
+                    # that delivery.
                     state = State.AVAILABLE
                     count -= 1
                 if batches and batches[-1].last + 1 == begin and batches[-1][2:] == (state, count):
@@ -687,6 +724,13 @@ def _decided(kind: Acknowledgement, rules: Rules, delivery: Delivery) -> Deliver
     if rules.has_dead_letters:
         return replace(delivery, next_state=State.ARCHIVING, is_rejected=is_rejected)
     return replace(delivery, next_state=State.ARCHIVED, is_dropped=True)
+
+
+def _after_wait(now_ms: int, delivery: Delivery) -> Delivery:
+    """End a record's wait, unless it was reclaimed or has to wait longer."""
+    if delivery.state is State.AVAILABLE and delivery.deadline_ms <= now_ms:
+        return _plain(State.AVAILABLE, delivery)
+    return delivery
 
 
 def _renewed(deadline_ms: int, delivery: Delivery) -> Delivery:

@@ -26,12 +26,21 @@ Place: TypeAlias = tuple[TopicId, int]
 class ShareSession:
     """One session. Its next request must have `epoch`."""
 
-    __slots__ = ("epoch", "fetched_ms", "group", "member", "new_places", "partitions")
+    __slots__ = (
+        "epoch",
+        "fetched_ms",
+        "group",
+        "may_reclaim",
+        "member",
+        "new_places",
+        "partitions",
+    )
 
     def __init__(self, group: GroupId, member: str, partitions: Iterable[Place]) -> None:
         self.group = group
         self.member = member
         self.epoch = 1
+        self.may_reclaim = False  # True if the member reclaims its locks from a new leader.
         self.fetched_ms = 0  # When its last fetch began.
         self.partitions: dict[Place, None] = dict.fromkeys(partitions)
         self.new_places = set(self.partitions)  # Not yet fetched in this session.
@@ -115,6 +124,10 @@ class ShareSessions:
 
     def has_members(self, group: GroupId) -> bool:
         return group in self._by_group
+
+    def may_reclaim(self, group: GroupId) -> bool:
+        """True if a member of the group reclaims its locks from a new leader."""
+        return any(session.may_reclaim for session in self._by_group.get(group, ()))
 
     def active_members(self, group: GroupId, place: Place, *, now_ms: int) -> frozenset[str]:
         """Return the members that have recently fetched from a partition, and have not left it."""

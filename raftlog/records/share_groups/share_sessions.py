@@ -54,6 +54,14 @@ class ShareSession:
     places: frozenset[SharePlace] = field(default_factory=frozenset)
 
 
+class Claim(NamedTuple):
+    """A record that the member still works on, with the values of its delivery."""
+
+    offset: int
+    delivery_count: int
+    log_epoch: int
+
+
 class Answer(NamedTuple):
     """The answer for each partition, or the `failure` of the request, which ends the session."""
 
@@ -71,6 +79,7 @@ class ShareSessions:
         """Raises Unreachable if no bootstrap server accepts a connection."""
         self._group = group
         self.is_planned_end = False  # If True, `close` tells the brokers that nothing has failed.
+        self.may_reclaim = False  # If True, new leaders reserve running jobs for `claim`.
         self._broker_threads = BrokerThreads(session)
         self.wake = self._broker_threads.wake
         self.leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
@@ -156,6 +165,7 @@ class ShareSessions:
         added: Acknowledgements = dict.fromkeys(sorted(places - sent), ())
         forgotten = grouped(sent - session.places)
         fields = {
+            "may_reclaim": self.may_reclaim,
             "max_wait": wait_ms,
             "min_bytes": 1,
             "max_bytes": ANSWER_BYTES_MAX,
@@ -167,6 +177,29 @@ class ShareSessions:
                 {"topic_id": topic_id, "partitions": numbers}
                 for topic_id, numbers in forgotten.items()
             ],
+        }
+        self._ask(address, ApiKey.SHARE_FETCH, fields)
+
+    def claim(self, address: Address, claims: Mapping[SharePlace, Sequence[Claim]]) -> None:
+        """Send a ShareFetch that asks for no records, but for the locks of running jobs."""
+        session = self._sessions[address]
+        session.places = session.places.union(claims) if session.epoch else frozenset(claims)
+        topics = grouped(
+            (
+                topic_id,
+                {
+                    "partition_index": number,
+                    "acknowledgement_batches": [],
+                    "claims": [each._asdict() for each in claimed],
+                },
+            )
+            for (topic_id, number), claimed in claims.items()
+        )
+        fields = {
+            **dict.fromkeys(("max_wait", "min_bytes", "max_bytes", "max_records", "batch_size"), 0),
+            "may_reclaim": True,
+            "topics": [{"topic_id": key, "partitions": each} for key, each in topics.items()],
+            "forgotten_topics_data": [],
         }
         self._ask(address, ApiKey.SHARE_FETCH, fields)
 

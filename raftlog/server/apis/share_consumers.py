@@ -4,7 +4,7 @@ A ShareFetch is handled in these steps:
 
 1. Open or advance the member's share session.
 2. Apply the acknowledgements in the request, and begin to store them.
-3. Acquire records for the member.
+3. Acquire records for the member, or grant the locks that it claims.
 4. Wait until the acknowledgements are stored, and only then answer.
 
 As in Kafka, the error is UNSUPPORTED_VERSION while the feature share.version is below 1.
@@ -22,7 +22,13 @@ from raftlog.broker.sharing.share_fetch import Delivered, ShareFetch
 from raftlog.broker.sharing.share_groups import ShareGroups
 from raftlog.config.node import Settings
 from raftlog.core.metadata.features import SHARE_VERSION_FEATURE
-from raftlog.core.sharing.records_in_flight import Acknowledged, Acknowledgement, runs
+from raftlog.core.sharing.records_in_flight import (
+    Acknowledged,
+    Acknowledgement,
+    Acquired,
+    Claim,
+    runs,
+)
 from raftlog.core.sharing.sessions import FINAL_EPOCH, INITIAL_EPOCH, Place, ShareSession
 from raftlog.errors import (
     ApiError,
@@ -37,6 +43,7 @@ from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NodeId, TopicId, TopicPartitio
 from raftlog.network.connection import RequestContext
 from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.batches import iterate_headers
 from raftlog.protocol.letter_headers import Failure
 from raftlog.protocol.messages import Fields
 from raftlog.server.apis.produce import endpoints_of
@@ -137,6 +144,7 @@ class ShareConsumerHandlers:
                     "the first ShareFetch of a session can't have acknowledgements"
                 )
             session = await self._open_session(context, request)
+            session.may_reclaim = request.may_reclaim
         else:
             session = self._groups.advance_session(request.group_id, request.member_id, epoch)
             forgotten = [
@@ -197,6 +205,9 @@ class ShareConsumerHandlers:
                 places.append(place)
             else:
                 refused[place] = Delivered(None, error)
+        if session.may_reclaim and (claims := _claims(request)):
+            allowed = {place: claims[place] for place in places if place in claims}
+            return refused | dict(await self._groups.reclaim(session, allowed))
         if not places or not fetch.count_max:
             return refused
         return refused | dict(await self._groups.fetch(session, places, fetch))
@@ -227,6 +238,8 @@ class ShareConsumerHandlers:
             }
             if acquired is not None:
                 self._replicas.sent(*place, len(acquired.batches))
+                if request.may_reclaim:
+                    items[place]["log_epoch"] = _log_epoch(acquired)
         return {
             "error_code": ErrorCode.none,
             "acquisition_lock_timeout": self._groups.lock_ms(request.group_id),
@@ -312,6 +325,21 @@ def _partitions(request: Fields) -> Iterator[tuple[Place, Fields]]:
     for topic in request.topics:
         for partition in topic.partitions:
             yield (topic.topic_id, partition.partition_index), partition
+
+
+def _claims(request: Fields) -> dict[Place, list[Claim]]:
+    return {
+        place: [
+            Claim(each.offset, each.delivery_count, each.log_epoch) for each in partition.claims
+        ]
+        for place, partition in _partitions(request)
+        if partition.claims
+    }
+
+
+def _log_epoch(acquired: Acquired) -> int:
+    epochs = (header.leader_epoch for _, header in iterate_headers(acquired.batches))
+    return max(epochs, default=NO_LEADER_EPOCH)
 
 
 def _acknowledged(batches: Sequence[Fields], *, may_renew: bool) -> list[Acknowledged]:

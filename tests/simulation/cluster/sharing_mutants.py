@@ -18,6 +18,7 @@ from raftlog.core.sharing.records_in_flight import (
 )
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.planting import mutant as planted
+from tests.simulation.cluster.reclaim_runs import run_reclaiming
 
 mutant = partial(planted, needs_sharing=True)
 
@@ -124,3 +125,8 @@ def backoffs_do_not_end() -> Any:
     return mock.patch.object(
         RecordsInFlight, "end_backoffs", lambda self, now_ms: self._backoffs.clear()
     )
+
+
+@planted("a new leader gives running jobs to the first worker that asks", own_run=run_reclaiming)
+def running_jobs_not_reserved() -> Any:
+    return mock.patch.object(RecordsInFlight, "reserve", lambda self, until_ms: None)
