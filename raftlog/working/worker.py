@@ -26,6 +26,7 @@ from raftlog.system.clocks import monotonic_s
 from raftlog.text.display import counted
 
 from . import logger
+from .claims import Claims
 from .fetched_jobs import FetchedJobs
 from .group_setup import Queue
 from .handlers import Handlers, Reject, failure_of
@@ -58,6 +59,7 @@ class Worker:
         self._handlers = handlers
         handlers.on_end = self._sessions.wake
         self._locks = Locks()
+        self._claims = Claims(self._sessions, self._locks)
         self._fetched_jobs = FetchedJobs(queue.retry_topics)
         self._failed: deque[str] = deque(maxlen=FAILED_MAX)
         self._suspects: set[Job] = set()  # No more jobs are fetched while one of these runs.
@@ -141,6 +143,7 @@ class Worker:
     def _send(self, plan: Plan) -> None:
         sessions = self._sessions
         now_s = monotonic_s()
+        self._claims.send(now_s=now_s)
         source, wait_s = self._next_source(plan, now_s)
         for address in {source, *(lock.address for lock in self._locks.held.values())}:
             if address is None or address in sessions.asking:
@@ -197,6 +200,8 @@ class Worker:
         is_fetch = answer.request.api_key == ApiKey.SHARE_FETCH
         if answer.failure is not None:
             self._locks.session_ended(address, answer.failure)
+        if self._claims.take_answer(answer, now_s=now_s):
+            return
         errors = {
             place: error_of(item.acknowledge_error_code, item.acknowledge_error_message)
             if is_fetch
@@ -218,7 +223,8 @@ class Worker:
                 self._with_jobs.add(address)
                 self._preferred = address
                 for offset, job in self._fetched_jobs.of(self._sessions.key(place), item):
-                    is_new = self._locks.add(place, offset, Lock(job, address, now_s))
+                    lock = Lock(job, address, now_s, item.log_epoch)
+                    is_new = self._locks.add(place, offset, lock)
                     if is_new and job.record is not None:
                         self._start(job)
         if suspects := set(filter(self._is_suspect, self._newest)):
