@@ -206,6 +206,9 @@ class RecordAdmin(Connected):
         result. Cancelling ends a call at once, but the records that are on their way may still be
         written. For files and transactions, run `produce` in a thread.
 
+        Calls that overlap can overtake each other, also in `asyncio.gather`. To keep records in
+        order, put them into one list, or await each call before the next.
+
         Args:
             topic: The name of an existing topic.
             records: A list, or another iterable that does not block. See `produce` for its items.

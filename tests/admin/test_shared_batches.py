@@ -176,6 +176,32 @@ def test_a_call_without_a_limit_notices_an_outage(cluster: Cluster, admin: Admin
     assert values(cluster) == [b"first", b"next"]
 
 
+@pytest.mark.usefixtures("kept_metadata")
+def test_a_timeout_names_the_outage_and_the_counts(cluster: Cluster, admin: Admin) -> None:
+    admin.produce("events", ["first"])
+    with cluster.kill(1), pytest.raises(Unreachable, match=r"gave up after 2 s: .*; 1 sent"):
+        admin.produce("events", ["late"], delivery_timeout_s=2)
+
+
+def test_a_wait_for_metadata_does_not_shuffle_calls(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("other")
+    together([admin.aproduce("other", ["loads the encoders"])])
+    records = [b"%d" % n for n in range(20)]
+    with cluster.delay("Metadata", seconds=0.2, times=1):
+        together(admin.aproduce("events", [each]) for each in records)
+    assert values(cluster) == records
+
+
+def test_a_long_call_uses_added_partitions(admin: Admin) -> None:
+    def records() -> Iterator[Record]:
+        yield from 1000 * [Record("v", key="a")]
+        admin.add_partitions("events", total=8)
+        yield Record("v", key="a")
+
+    result = asyncio.run(admin.aproduce("events", records()))
+    assert result.end_offsets == {0: 1000, librdkafka_partition(b"a", 8): 1}
+
+
 def test_a_stopped_clock_stops_no_deadline(cluster: Cluster, admin: Admin) -> None:
     with freezegun.freeze_time("2020-01-01"):
         assert asyncio.run(admin.aproduce("events", ["first"])).count == 1

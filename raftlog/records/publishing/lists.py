@@ -105,6 +105,12 @@ class ListSender:
 
     async def _send(self, topic: Topic, records: list[Record]) -> None:
         call = self._call
+        if self.acknowledged:
+            try:
+                await call.refresh_topic()
+            except ClientError as error:
+                error.add_note(self._counts(failed=0))
+                raise
         if misfit := await call.check(records):
             if misfit.position:
                 await self._send(topic, records[: misfit.position])

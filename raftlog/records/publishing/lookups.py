@@ -30,7 +30,7 @@ class _Lookup:
     is_answered: bool = False
     answer: Any = None
     error: Exception | None = None
-    waiters: set[Waiter] = field(default_factory=set)
+    waiters: dict[Waiter, None] = field(default_factory=dict)  # A set would shuffle the calls.
 
     def run(self, ask: Callable[[], object], deadline_s: float, pause_s: float) -> None:
         try:
@@ -46,12 +46,12 @@ class _Lookup:
             wake_all(self.waiters.copy())
 
     async def wait(self, waiter: Waiter, deadline_s: float) -> None:
-        self.waiters.add(waiter)
+        self.waiters[waiter] = None
         try:
             while not self.is_done and (left_s := deadline_s - monotonic_s()) > 0:
                 await waiter.wait(left_s)
         finally:
-            self.waiters.discard(waiter)
+            del self.waiters[waiter]
 
 
 class Lookups:

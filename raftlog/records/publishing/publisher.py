@@ -92,13 +92,17 @@ class Call:
         self.started_s = monotonic_s()
         self.deadline_s = self.started_s + (limit_s or math.inf)
         self._limit_s = limit_s
-        self._fresh_since_s = max(self.started_s - LAYOUT_KEPT_S, TopicChanges.latest_s)
+        self._fresh_since_s = _fresh_since_s()
         self._topic: Topic | None = publisher.lookups.answer(options.topic, self._fresh_since_s)
 
     async def topic(self) -> Topic:
         if self._topic is None:
             self._topic = await self.find_topic(self.options.topic)
         return self._topic
+
+    async def refresh_topic(self) -> None:
+        """Let a long call see the layout that new calls see. Each change replaces the producer."""
+        self._topic = await self.find_topic(self.options.topic, since_s=_fresh_since_s())
 
     async def find_topic(self, name: str, *, since_s: float = -math.inf) -> Topic:
         since_s = max(since_s, self._fresh_since_s)
@@ -165,29 +169,26 @@ class Call:
                 return delivery
 
     async def _deliver(self, delivery: Delivery) -> None:
-        loss = None
         try:
             self.publisher.producers.submit(delivery, self.options)
             while not (delivery.is_done or delivery.is_slow):
                 await self.waiter.wait()
             if not delivery.is_done:
-                loss = await self._loss_of_topic()
-                delivery.is_abandoned = loss is not None
+                await self._check_topic_of(delivery)
             while not delivery.is_done:
                 await self.waiter.wait()
         finally:
             delivery.is_abandoned = True
-        if loss is not None and (delivery.errors or delivery.problem):
-            raise loss
+        if delivery.topic_error is not None and delivery.problem is not None:
+            raise delivery.topic_error
 
-    async def _loss_of_topic(self) -> ClientError | None:
-        """Return the error that the call would have begun with, had it asked for metadata."""
+    async def _check_topic_of(self, delivery: Delivery) -> None:
+        """Note the error that the call would have begun with, had it asked for metadata."""
         try:
-            await self.find_topic(self.options.topic, since_s=self.started_s)
+            await self.find_topic(self.options.topic, since_s=delivery.started_s)
         except ClientError as error:
-            if isinstance(error, NotFound) or self._limit_s is None:
-                return error
-        return None
+            delivery.topic_error = error
+            delivery.is_abandoned = isinstance(error, NotFound) or self._limit_s is None
 
     async def _needs_smaller_batches(self, delivery: Delivery) -> bool:
         """True if nothing was written, because the topic's limit was lowered a moment ago."""
@@ -199,6 +200,9 @@ class Call:
 
     async def error_of(self, delivery: Delivery, *, suffix: str = "") -> ClientError:
         """Return the error of the first failed record, with its cause if that can be found."""
+        if (cause := delivery.topic_error) is not None:
+            cause.args = (f"{cause.args[0]}{suffix}",)
+            return cause
         error = delivery.errors[min(delivery.errors)]
         topic = delivery.topic
         self.publisher.topics.forget_limits(topic.name)
@@ -213,6 +217,11 @@ class Call:
         except ClientError:
             return error_of_kind(error, error.str() + suffix)
         return error_of_kind(error, refusal.reason + suffix)
+
+
+def _fresh_since_s() -> float:
+    """Return the time of the oldest metadata that may be used now."""
+    return max(monotonic_s() - LAYOUT_KEPT_S, TopicChanges.latest_s)
 
 
 _all: Final[weakref.WeakSet[Publisher]] = weakref.WeakSet()

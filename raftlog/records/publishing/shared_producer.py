@@ -21,7 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.client.deadlines import WAIT_S_MIN, until
-from raftlog.client.errors import InvalidArgument, Unreachable
+from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.codes import Code
 from raftlog.records.kept_producers import IDLE_S_MAX, PRODUCERS_MAX, leak
 from raftlog.records.producing import ProduceOptions
@@ -83,6 +83,7 @@ class Delivery:
         self.offsets: list[int | None] = [None] * len(records)
         self.errors: dict[int, KafkaError] = {}
         self.problem: Exception | None = None  # A failure that is no answer to a record.
+        self.topic_error: ClientError | None = None  # Why the topic was not found meanwhile.
         self.is_done = False
         self.is_slow = False
         self.is_abandoned = False  # The caller no longer wants the records to be sent.
