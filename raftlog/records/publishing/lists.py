@@ -9,6 +9,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from raftlog.client.errors import ClientError, Refused
+from raftlog.client.program_warnings import warn_program
 from raftlog.records.kept_schemas import KeptSchemas
 from raftlog.records.sending import expiry
 from raftlog.records.sending.sender import counts_text, note_end, outcome_text
@@ -136,7 +137,7 @@ class ListSender:
                 since_s=monotonic_s() - expiry.INTERVAL_S,
             )
             if text := self._watch.warning(topic.name, timestamp_ms, lambda _: configs):
-                expiry.warn_program(text)
+                warn_program(text)
 
     def _counts(self, *, failed: int) -> str:
         return counts_text(
