@@ -274,3 +274,28 @@ def test_a_forwarded_job_uses_further_partitions(cluster: Cluster, admin: Admin)
     assert partitions_of([job]) == partitions_of(iter([job])) == [librdkafka_partition(b"a", 8)]
     assert partitions_of([JobRecord("v", key="a", topic="wide", partition=0)]) == [0]
     assert partitions_of([Record("copy", key="a", topic="events", partition=0)]) == [0]
+
+
+FORK_WITH_GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+import os, signal, sys, time, raftlog
+from raftlog.records.publishing import shared_producer
+admin = raftlog.Admin(sys.argv[1])
+admin.produce("events", ["parent"])
+(inherited,) = shared_producer._running
+if child := os.fork():
+    sys.exit(os.waitpid(child, 0)[1] != 0)
+signal.alarm(30)
+shared_producer.IDLE_S_MAX = 0
+while not inherited.is_retired:
+    time.sleep(0.01)
+admin.produce("events", ["child"])
+"""
+
+
+@pytest.mark.usefixtures("admin")
+def test_a_child_with_gevent_outlives_its_parents_idle_producer(cluster: Cluster) -> None:
+    command = [sys.executable, "-c", FORK_WITH_GEVENT, cluster.bootstrap_servers]
+    subprocess.run(command, check=True, timeout=WAIT_S)
+    assert values(cluster) == [b"parent", b"child"]

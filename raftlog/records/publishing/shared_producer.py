@@ -249,6 +249,10 @@ class SharedProducer:
         if self.is_idle and self._thread.is_alive():
             self._thread.join(CLOSE_S_MAX)
 
+    def detach(self) -> object:
+        """Give up librdkafka's producer. Return it, or None if it is not open."""
+        return vars(self).pop("_producer", None)
+
     def _run(self) -> None:
         try:
             with until(self._latest_s):
@@ -260,7 +264,7 @@ class SharedProducer:
                 delivery.problem = error.with_traceback(None)
             _finish([*self._sent, *self._waiting])
         finally:
-            vars(self).pop("_producer", None)  # Dropping the last reference closes it.
+            self.detach()  # Dropping the last reference closes it.
             _running.discard(self)
 
     def _serve(self) -> None:
@@ -465,7 +469,9 @@ _running: Final[set[SharedProducer]] = set()
 
 
 def _leave_all_to_parent() -> None:
-    leak(list(_running))
+    # With gevent, a producer's thread is a greenlet, which survives the fork. It must neither use
+    # nor close the producer.
+    leak([each.detach() for each in _running])
     _running.clear()
 
 
