@@ -295,7 +295,9 @@ admin.produce("events", ["child"])
 
 
 @pytest.mark.usefixtures("admin")
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
 def test_a_child_with_gevent_outlives_its_parents_idle_producer(cluster: Cluster) -> None:
+    pytest.importorskip("gevent", reason="needs gevent")
     command = [sys.executable, "-c", FORK_WITH_GEVENT, cluster.bootstrap_servers]
     subprocess.run(command, check=True, timeout=WAIT_S)
     assert values(cluster) == [b"parent", b"child"]
