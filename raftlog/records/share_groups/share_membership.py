@@ -36,13 +36,17 @@ class GroupGone(NotFound):
     """
 
 
+def new_member_id() -> str:
+    return base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")
+
+
 class ShareMembership:
     """Joins the group at once. Call `close` at the end."""
 
     def __init__(self, session: Session, group: str, topics: Sequence[str]) -> None:
         self.ids = {
             "group_id": group,
-            "member_id": base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("="),
+            "member_id": new_member_id(),
         }
         self._session = session
         self._group = group
@@ -53,12 +57,14 @@ class ShareMembership:
         self._error: Exception | None = None
         self._used_s = monotonic_s()
         self._closing = threading.Event()
+        self._woken = threading.Event()
         self._thread = threading.Thread(target=self._run, name="raftlog-heartbeat", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
         """Leave the group."""
         self._closing.set()
+        self._woken.set()
         # The garbage collector may close a reader in any thread.
         if self._thread is not threading.current_thread():
             self._thread.join(self._session.timeout_s)
@@ -73,6 +79,16 @@ class ShareMembership:
     def keep_alive(self) -> None:
         """Continue the heartbeats for another IDLE_S_MAX."""
         self._used_s = monotonic_s()
+
+    def beat_now(self) -> None:
+        """Send the next heartbeat at once. Only a heartbeat makes the group prepare a new topic."""
+        self._woken.set()
+
+    def _pause(self, pause_s: float) -> bool:
+        """Wait until the next heartbeat. Return False after `close`."""
+        self._woken.wait(pause_s)
+        self._woken.clear()
+        return not self._closing.is_set()
 
     def _run(self) -> None:
         try:
@@ -90,7 +106,7 @@ class ShareMembership:
         retry_s = RETRY_PAUSE_S
         # Since when heartbeats have failed with an error that may be permanent, such as a login.
         failing_since_s: float | None = None
-        while not self._closing.wait(pause_s):
+        while self._pause(pause_s):
             if monotonic_s() - self._used_s > IDLE_S_MAX:
                 continue
             try:

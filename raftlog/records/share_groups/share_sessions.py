@@ -162,7 +162,7 @@ class ShareSessions:
             "max_records": count,
             "batch_size": count,
             "share_acquire_mode": RECORD_LIMIT if is_strict else 0,
-            "topics": _by_topic({**added, **acknowledgements}),
+            "topics": by_topic({**added, **acknowledgements}),
             "forgotten_topics_data": [
                 {"topic_id": topic_id, "partitions": numbers}
                 for topic_id, numbers in forgotten.items()
@@ -173,7 +173,7 @@ class ShareSessions:
     def acknowledge(self, address: Address, acknowledgements: Acknowledgements) -> None:
         """Send a ShareAcknowledge, which may also renew locks."""
         kinds = {each.kind for batches in acknowledgements.values() for each in batches}
-        fields = {"topics": _by_topic(acknowledgements), "is_renew_ack": RENEWED in kinds}
+        fields = {"topics": by_topic(acknowledgements), "is_renew_ack": RENEWED in kinds}
         self._ask(address, ApiKey.SHARE_ACKNOWLEDGE, fields)
 
     def _ask(self, address: Address, api_key: int, fields: dict[str, Any]) -> None:
@@ -226,7 +226,7 @@ class ShareSessions:
         return Refused(item.error_code, f"{key.topic}: {problem}")
 
 
-def _by_topic(acknowledgements: Acknowledgements) -> list[dict[str, Any]]:
+def by_topic(acknowledgements: Acknowledgements) -> list[dict[str, Any]]:
     topics: dict[Any, list[dict[str, Any]]] = defaultdict(list)
     for (topic_id, number), ranges in acknowledgements.items():
         batches = [
