@@ -164,10 +164,10 @@ class Admin(
             seconds_of(interval_s, "interval_s", minimum=0, maximum=86_400),
         )
 
-    def _check_deletion(self, group: str) -> None:
-        from raftlog.pipeline.group_deletion import refuse_deletion
+    def _delete_group(self, group: str) -> None:
+        from raftlog.pipeline.group_deletion import delete_guarded
 
-        refuse_deletion(self._brokers, group)
+        delete_guarded(self._brokers, group)
 
     def _samples(self, group: str, interval_s: float) -> Iterator[GroupProgress]:
         from raftlog.doctor.group_progress import GroupWatch

@@ -165,3 +165,13 @@ def parse_uuid(text: str) -> uuid.UUID:
     if len(raw) != 16:
         raise ValueError(f"{text!r} is not a base64 uuid")
     return uuid.UUID(bytes=raw)
+
+
+# These follow `retry.GROUP.` in the topics of a queue's jobs for later.
+WAITING_MARK: Final = "__waiting."
+DUE_MARK: Final = "__due."
+
+
+def is_waiting_topic(topic: str) -> bool:
+    """True for `retry.GROUP.__waiting.TOPIC`, whose jobs are not due yet, and so are not lag."""
+    return topic.startswith("retry.") and topic.split(".", 2)[-1].startswith(WAITING_MARK)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from raftlog.client.brokers import Brokers
 from raftlog.grouping import grouped
-from raftlog.ids import TopicPartition
+from raftlog.ids import TopicPartition, is_waiting_topic
 
 from .group_results import GroupDescription, GroupPartition, GroupSummary, Member
 from .queries.groups import SHARE, committed_by_group
@@ -79,7 +79,7 @@ def with_share_partitions(
 
     Raises ClientError.
     """
-    offsets = share_offsets(brokers, [group.name for group in groups])
+    offsets = share_offsets(brokers, [group.name for group in groups], with_waiting=True)
     readers = {
         group.name: {**dict.fromkeys(offsets[group.name], ()), **_members_by_partition(group)}
         for group in groups
@@ -98,13 +98,15 @@ def with_share_partitions(
             *key, committed, end, lag, unfinished_max if lag is None else lag, readers[name][key]
         )
 
-    return {
-        group.name: replace(
+    def described(group: GroupDescription) -> GroupDescription:
+        found = [position(group.name, key) for key in sorted(readers[group.name])]
+        return replace(
             group,
-            partitions=tuple(position(group.name, key) for key in sorted(readers[group.name])),
+            partitions=tuple(each for each in found if not is_waiting_topic(each.topic)),
+            waiting=sum(each.lag_max or 0 for each in found if is_waiting_topic(each.topic)),
         )
-        for group in groups
-    }
+
+    return {group.name: described(group) for group in groups}
 
 
 def _members_by_partition(group: GroupDescription) -> dict[TopicPartition, tuple[Member, ...]]:

@@ -74,7 +74,7 @@ class GroupDescription:
 
     `type` is `classic`, `consumer`, `share` or `streams`. Classic groups have no epochs.
     `coordinator` is a broker id. If an old broker knows only the offsets of a group, `type` and the
-    coordinator are None.
+    coordinator are None. `waiting` counts the jobs for later of a queue, which are not lag.
     """
 
     name: str
@@ -87,6 +87,7 @@ class GroupDescription:
     coordinator_address: str | None = None
     epoch: int | None = None
     assignment_epoch: int | None = None
+    waiting: int = 0
 
     @property
     def lag(self) -> int:

@@ -34,7 +34,7 @@ from .queries.names import kafka_names
 from .queries.offsets import OFFSET_MAX, OffsetChoice, choose_offsets
 from .queries.partitions import Choice, find_partitions, grouped
 from .queries.shares import alter_share_offsets, delete_share_offsets, share_offsets
-from .retry_topics import retry_prefix
+from .retry_topics import is_later_topic, retry_prefix
 
 STATES: Final = (
     "PreparingRebalance",
@@ -115,21 +115,21 @@ class GroupAdmin(Connected):
         return successes(found, on_error, subject="group {}")
 
     def delete_group(self, group: str) -> None:
-        """Delete a group and its offsets.
+        """Delete a group and its offsets, and the topics of its finished jobs for later.
 
         Args:
             group: The id of the group.
 
         Raises:
             NotFound: The group does not exist.
-            Refused: The group has members, or the position of a query that still runs.
+            Refused: The group has members, jobs for later, or the position of a running query.
         """
         with errors_about(f"group {group}"):
-            self._check_deletion(one_name(group, "group"))
-            queries.delete_group(self._brokers, group)
+            self._delete_group(one_name(group, "group"))
 
-    def _check_deletion(self, group: str) -> None:
-        """Raise Refused to keep a group. `pipeline/group_deletion.py` overrides this."""
+    def _delete_group(self, group: str) -> None:
+        """`pipeline/group_deletion.py` overrides this, to guard what depends on the group."""
+        queries.delete_group(self._brokers, group)
 
     def remove_members(
         self,
@@ -317,7 +317,8 @@ class GroupAdmin(Connected):
         choices = _some_choices(partitions)
         found, old, commits = self._group_with_offsets(group)
         kind = None if found is None else found.type
-        keys = _chosen(old, choices)
+        # Without its position there, a queue would run its finished jobs for later again.
+        keys = [key for key in _chosen(old, choices) if not is_later_topic(group, key.topic)]
         if not keys:
             code = (
                 Code.GROUP_ID_NOT_FOUND

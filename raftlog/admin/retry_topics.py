@@ -6,6 +6,8 @@ import re
 import zlib
 from typing import Final
 
+from raftlog.ids import DUE_MARK, WAITING_MARK
+
 GROUP_CHARACTERS_MAX: Final = 100
 
 
@@ -21,3 +23,9 @@ def unique_name(name: str, legal: str, length_max: int) -> str:
         return name
     checksum = f"-{zlib.crc32(name.encode()):08x}"
     return legal[: length_max - len(checksum)] + checksum
+
+
+def is_later_topic(group: str, topic: str) -> bool:
+    """True for the topics in which a group keeps its jobs for later, waiting or due."""
+    prefix = retry_prefix(group)
+    return topic.startswith((prefix + WAITING_MARK, prefix + DUE_MARK))

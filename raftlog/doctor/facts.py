@@ -187,6 +187,9 @@ class Queue:
     # The jobs in each topic that no worker reads, and the age of the oldest.
     unattended: Counter[str] = field(default_factory=Counter)
     unattended_ms: int = 0
+    # How long ago a worker should have moved the first job for later.
+    overdue_ms: int = 0
+    later_count: int = 0
     # The unfinished offsets that were deleted from those topics.
     deleted: Counter[str] = field(default_factory=Counter)
     # The offset and the problem of each record that holds up an ordered worker's partition.

@@ -22,7 +22,7 @@ from raftlog.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.admin.retry_topics import retry_prefix
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
-from raftlog.ids import MIRROR_SOURCE_CONFIG, TopicPartition
+from raftlog.ids import MIRROR_SOURCE_CONFIG, TopicPartition, is_waiting_topic
 from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.owners import Pipeline, has_ordered_workers
 from raftlog.protocol.letter_headers import failure_in
@@ -30,6 +30,7 @@ from raftlog.records.dead_letters.letters import OpenLetters
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.fetching.single_fetch import read_windows
 from raftlog.records.text.lines import Consumed
+from raftlog.records.waiting_jobs import first_records, unfinished_in, wait_end_ms
 
 from .facts import Facts, Queue
 from .health import work_reports
@@ -65,9 +66,11 @@ def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
         queue.subscribed = {topic for each in group.members for topic in each.subscribed or ()}
         # The group has no offset in a retry topic until a worker subscribes to it.
         prefix = retry_prefix(name)
-        retries = {
-            key: ShareOffset(None, None) for key in partitions if key.topic.startswith(prefix)
-        }
+        own = [key for key in partitions if key.topic.startswith(prefix)]
+        waiting = {key.topic for key in own if is_waiting_topic(key.topic)}
+        retries = {key: ShareOffset(None, None) for key in own if key.topic not in waiting}
+        with _if_possible(facts, name):
+            _add_overdue(brokers, queue, waiting)
         with _if_possible(facts, name):
             for key, offset in (retries | offsets[name]).items():
                 if key.topic not in queue.subscribed and offset.lag != 0:
@@ -119,6 +122,15 @@ def _add_work(brokers: Brokers, facts: Facts, queues: Sequence[Queue]) -> None:
         reports = work_reports(brokers, [queue.group for queue in queues])
         for queue in queues:
             queue.work = reports[queue.group]
+
+
+def _add_overdue(brokers: Brokers, queue: Queue, waiting_topics: Collection[str]) -> None:
+    left = unfinished_in(brokers, queue.group, waiting_topics)
+    queue.later_count = sum(each.job_count for each in left.values())
+    starts = {key: each.end - each.job_count for key, each in left.items() if each.job_count}
+    for record in first_records(brokers, starts):
+        late_ms = queue.now_ms - wait_end_ms(record, now_ms=queue.now_ms)
+        queue.overdue_ms = max(queue.overdue_ms, late_ms)
 
 
 def _add_abandoned(

@@ -24,6 +24,7 @@ from raftlog.ids import (
     GROUP_METADATA_TOPIC,
     MIRROR_SOURCE_CONFIG,
     TopicPartition,
+    is_waiting_topic,
 )
 from raftlog.pipeline.owners import GroupKind, Pipeline
 from raftlog.pipeline.positions import KEEPS_UP_MS, NEAR_SHARE, Reason, advised_bytes, is_near
@@ -401,7 +402,13 @@ def _still_since_ms(
 
 def _has_nothing_to_read(brokers: Brokers, group: str) -> bool:
     described = describe_groups(brokers, [group]).values()
-    keys = [key for each in described for member in each.members for key in member.assigned]
+    keys = [
+        key
+        for each in described
+        for member in each.members
+        for key in member.assigned
+        if not is_waiting_topic(key.topic)
+    ]
     if not keys:
         return False
     return known_offsets(brokers, keys, EARLIEST) == known_offsets(brokers, keys, LATEST)

@@ -1,4 +1,4 @@
-"""Refuses to delete the group of a query that still runs. Only its report can tell that.
+"""Refuses to delete the group of a query that still runs, and a queue with jobs for later.
 
 `admin/job_groups.py` guards all other changes of a job's group.
 """
@@ -9,11 +9,15 @@ from contextlib import suppress
 
 from raftlog.admin.groups import GroupAdmin
 from raftlog.admin.job_groups import has_query_position, replay_advice
-from raftlog.admin.queries.groups import commits_of
+from raftlog.admin.queries.groups import SHARE, commits_of, delete_group, describe_group
+from raftlog.admin.queries.topics import delete_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized, NotFound, Refused
 from raftlog.codes import Code
 from raftlog.ids import SQL_GROUP_PREFIX
+from raftlog.records.waiting_jobs import later_topics_in, unfinished_in
+from raftlog.text.display import counted
+from raftlog.text.shell import shell_command
 
 from .owners import Pipeline
 from .status import is_running
@@ -22,8 +26,39 @@ from .status import is_running
 class GuardedGroupAdmin(GroupAdmin):
     """A `GroupAdmin` that knows which jobs run."""
 
-    def _check_deletion(self, group: str) -> None:
-        refuse_deletion(self._brokers, group)
+    def _delete_group(self, group: str) -> None:
+        delete_guarded(self._brokers, group)
+
+
+def delete_guarded(brokers: Brokers, group: str) -> None:
+    refuse_deletion(brokers, group)
+    if _is_stopped_queue(brokers, group):
+        _delete_later_topics(brokers, group)
+    delete_group(brokers, group)
+
+
+def _is_stopped_queue(brokers: Brokers, group: str) -> bool:
+    try:
+        found = describe_group(brokers, group)
+    except (NotAuthorized, NotFound):  # The deletion has its own answer for these.
+        return False
+    return found is not None and found.type == SHARE and not found.members
+
+
+def _delete_later_topics(brokers: Brokers, group: str) -> None:
+    """They keep several copies of each finished job, which a new group of this name would run."""
+    topics = later_topics_in(brokers, group)
+    if not topics:
+        return
+    if count := sum(each.job_count for each in unfinished_in(brokers, group, topics).values()):
+        command = shell_command("raftlog", "topics", "delete", names=topics)
+        raise Refused(
+            Code.POLICY_VIOLATION,
+            f"it has {counted(count, 'job')} for later. To give them up, first run `{command}`",
+        )
+    for topic, error in delete_topics(brokers, topics).items():
+        if error is not None:
+            raise Refused(error.code, f"its topic {topic} must be deleted with it: {error}")
 
 
 def refuse_deletion(brokers: Brokers, group: str) -> None:

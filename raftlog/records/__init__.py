@@ -10,6 +10,8 @@ consuming.py          the steps that `Admin.consume` and `raftlog consume` share
 record.py             the public `Record`
 record_file.py        the public `RecordFile`, a file of records to produce
 delivery_problems.py  explains why records are not delivered
+due_times.py          the header that says when a job may run
+waiting_jobs.py       how a queue stores its jobs for later
 identity.py           tells whether a topic is still the log of a stored position
 
 sending/              sends records with librdkafka, with or without transactions

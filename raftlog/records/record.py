@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 import sys
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass
@@ -15,6 +17,7 @@ from uuid import UUID
 from raftlog.admin.arguments import EPOCH, MILLISECOND, timestamp_of, whole_number
 from raftlog.client.errors import InvalidArgument
 
+from .due_times import DELAY_S_MAX, NOT_BEFORE
 from .text.lines import Consumed
 
 
@@ -35,6 +38,8 @@ Structured: TypeAlias = Mapping[str, Any] | _Dataclass | _Model | _Struct
 
 PARTITION_MAX: Final = 2**31 - 1
 TIMESTAMP_MS_MAX: Final = 2**63 - 1
+DUE_MS_MIN: Final = 10**11  # In 1973. A smaller number is a delay, or counts seconds.
+DELAY_SLACK_S: Final = 3600  # Thirty days by the calendar may include the end of summer time.
 SECRET_MASK: Final = "**********"  # What pydantic writes for a SecretStr.
 MASKED_SECRET: Final = re.compile(r"Secret\w*\(b?'\*{10}'\)")
 
@@ -67,6 +72,7 @@ class Record:
         topic: str | None = None,
         partition: int | None = None,
         offset: int | None = None,
+        not_before: datetime | timedelta | int | None = None,
     ) -> None:
         """Create a record. Strings are encoded as UTF-8.
 
@@ -81,6 +87,9 @@ class Record:
             topic: The topic that the record was read from.
             partition: The partition to send the record to. Without it, the key chooses one.
             offset: The offset that the record was read from.
+            not_before: `work` runs the job no earlier than this, which is at most 30 days ahead:
+                a datetime with a time zone, a timedelta from now, or milliseconds since 1970. It
+                becomes the header `raftlog.not_before`.
 
         Raises:
             InvalidArgument: An argument has a wrong type, or is out of range.
@@ -89,6 +98,9 @@ class Record:
             timestamp_ms = timestamp_of(timestamp_ms, "the timestamp")
         if is_structured(value):
             value = _json_of(value)
+        if not_before is not None:
+            others = [each for each in _headers_of(headers) if each[0] != NOT_BEFORE]
+            headers = [*others, (NOT_BEFORE, str(_due_ms_of(not_before)))]
         # The dataclass is frozen, so its fields can't be assigned.
         vars(self).update(
             value=_bytes_of(value, "value"),
@@ -263,6 +275,25 @@ def _headers_of(given: object) -> tuple[tuple[str, bytes | None], ...]:
             "or pairs of a name and a value"
         )
     return tuple((name, _bytes_of(value, f"header {name!r}")) for name, value in pairs)
+
+
+def _due_ms_of(when: object) -> int:
+    """Round up, so that the job is never early."""
+    now = timedelta(seconds=time.time())  # The program's own clock, which a test may have moved.
+    if isinstance(when, datetime) and when.utcoffset() is not None:
+        due_ms = math.ceil((when - EPOCH) / MILLISECOND)
+    elif isinstance(when, timedelta):
+        due_ms = math.ceil(now / MILLISECOND + when / MILLISECOND)
+    elif isinstance(when, int) and when >= DUE_MS_MIN:
+        due_ms = when
+    else:
+        raise InvalidArgument(
+            "not_before must be a datetime with a time zone, a timedelta from now, "
+            f"or whole milliseconds since 1970, not {when!r}"
+        )
+    if due_ms > (now.total_seconds() + DELAY_S_MAX + DELAY_SLACK_S) * 1000 + 1:
+        raise InvalidArgument(f"not_before must be at most 30 days ahead, not {when}")
+    return max(0, due_ms)
 
 
 def _number(value: object, what: str, maximum: int) -> int | None:

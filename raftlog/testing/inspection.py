@@ -50,6 +50,7 @@ from raftlog.ids import (
     Offset,
     TopicName,
     TopicPartition,
+    is_waiting_topic,
 )
 from raftlog.protocol.batches import BatchHeader, decode_batch, iterate_batches
 
@@ -243,6 +244,7 @@ class Inspector:
         return {
             place: max(await self._count(place, offsets.get(place, 0)) - finished[place], 0)
             for place in known
+            if not is_waiting_topic(place.topic)
         }
 
     async def wait_for_records(

@@ -10,6 +10,8 @@ locks.py        tracks the locks that the worker holds, and what to tell the bro
 handlers.py     calls the user's function in threads
 decoding.py     decodes a value for that function
 django_connections.py  closes Django's old connections around each call
+delays.py       `Retry`, and the switch with which a test skips all waiting
+later/          stores the jobs of a queue until their time
 ordered/        the worker for `ordered=True`, in a consumer group
 """
 

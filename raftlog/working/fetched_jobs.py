@@ -4,36 +4,56 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, Final
 
 from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import HEADER_BYTES, MAGIC, MAGIC_POSITION
 from raftlog.records.dead_letters.names import HEADER, POSITION_HEADER
+from raftlog.records.due_times import due_ms_in
 from raftlog.records.share_groups.acquired import (
     GAP,
     OFFSET_BYTES,
+    REJECTED,
     RELEASED,
     Acquired,
     split_batches,
 )
 from raftlog.records.text.lines import Consumed
+from raftlog.records.waiting_jobs import WaitingJob
 
 from . import logger
+from .handlers import Reject, failure_of
 from .locks import Job
 
 CACHED_BATCHES_MAX: Final = 16
 
 
+@dataclass(slots=True, eq=False)
+class QueueJob(Job):
+    """A job of a share group. Its `attempt` includes the `earlier_attempts`."""
+
+    source: str = ""  # The topic that it was fetched from.
+    due_ms: int = 0
+    earlier_attempts: int = 0  # The runs up to its last `Retry`.
+
+    @property
+    def deliveries(self) -> int:
+        """The attempts that count towards the group's limit."""
+        return max(1, self.attempt - self.earlier_attempts)
+
+
 class FetchedJobs:
     """Keeps the last decoded batches, because a broker may send a whole batch for each job."""
 
-    def __init__(self, retry_topics: Collection[str]) -> None:
+    def __init__(self, retry_topics: Collection[str], due_topics: Collection[str] = ()) -> None:
+        self._due_topics = due_topics
         self._retry_topics = retry_topics
         # By the batch's header, which has its offset and its checksum.
         self._cache: dict[tuple[TopicPartition, bytes], Mapping[int, Consumed]] = {}
 
-    def of(self, key: TopicPartition, item: Any) -> Iterator[tuple[int, Job]]:
+    def of(self, key: TopicPartition, item: Any) -> Iterator[tuple[int, QueueJob]]:
         """Yield a job for each acquired offset. One without a record needs no run."""
         batches = split_batches(bytes(item.records or b""), OFFSET_MAX)
         records: Mapping[int, Consumed] | None = None
@@ -47,9 +67,22 @@ class FetchedJobs:
                         batch, batch_end = next(batches, (b"", OFFSET_MAX))
                     records = self._decoded(key, batch)
                 if records is not None and offset in records:
-                    yield offset, Job(records[offset], attempt)
+                    yield offset, self._job(key.topic, records[offset], attempt)
                 else:
-                    yield offset, Job(None, attempt, RELEASED if records is None else GAP)
+                    yield offset, QueueJob(None, attempt, RELEASED if records is None else GAP)
+
+    def _job(self, source: str, record: Consumed, deliveries: int) -> QueueJob:
+        job = QueueJob(record, deliveries, source=source)
+        if source in self._due_topics:
+            job.record, job.due_ms, job.earlier_attempts = WaitingJob.parse(record)
+            job.attempt += job.earlier_attempts
+        try:
+            job.due_ms = job.due_ms or due_ms_in(record.headers) or 0
+        except ValueError as error:
+            job.kind = REJECTED
+            job.failure = failure_of(Reject(error))
+            logger.error("job %s is given up without a run: %s", job, error)
+        return job
 
     def _decoded(self, key: TopicPartition, batch: bytes) -> Mapping[int, Consumed] | None:
         """Return the records of a batch by their offsets, or None if it can't be read."""

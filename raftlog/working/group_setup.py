@@ -10,8 +10,8 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, field, replace
+from typing import Final, NamedTuple
 
 from raftlog.admin.configs import Config, ConfigAdmin
 from raftlog.admin.dead_letter_topics import (
@@ -35,12 +35,20 @@ from raftlog.client.session import Session
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
-from raftlog.records.dead_letters.names import default_dead_letter_topic, retry_topic
+from raftlog.records.dead_letters.names import (
+    default_dead_letter_topic,
+    due_topic,
+    retry_topic,
+    waiting_topic,
+)
 from raftlog.records.fetching.leaders import PASSING_CODES
 from raftlog.records.fetching.single_fetch import UNPACKED_BYTES_MAX
+from raftlog.records.waiting_jobs import first_records, unfinished_in, wait_end_ms
+from raftlog.system.clocks import wall_ms
 from raftlog.text.shell import shell_command
 
 from . import logger
+from .delays import skips_waiting
 
 START: Final = "share.auto.offset.reset"
 ISOLATION: Final = "share.isolation.level"
@@ -52,9 +60,21 @@ SIZE_LIMIT: Final = "max.message.bytes"
 ATTEMPTS: Final = 10
 FIRST_WAIT_MS: Final = 8000
 WAIT_MS_MAX: Final = 60_000
+AWAITED_MS: Final = 60_000  # `until_empty` waits for jobs that are due so soon after its start.
 RENEWALS_FROM: Final = 2  # A version of ShareFetch.
 UPGRADE: Final = "`raftlog cluster features upgrade` turns on what the brokers support"
 NO_LETTERS: Final = "a job that is given up leaves no dead letter, only a line in this log"
+
+
+class LaterTopics(NamedTuple):
+    """Where a group keeps the jobs for later of one topic. The first such job creates them."""
+
+    waiting: str
+    due: str
+
+    @classmethod
+    def of(cls, group: str, topic: str) -> LaterTopics:
+        return cls(waiting_topic(group, topic), due_topic(group, topic))
 
 
 @dataclass(frozen=True)
@@ -66,6 +86,27 @@ class Queue:
     retry_topics: Sequence[str]
     attempts_max: float = math.inf  # Infinite if it is not known.
     has_backoff: bool = False  # True if the group's settings decide when a job comes again.
+    later_topics: Sequence[LaterTopics] = ()  # Only those that this user may see.
+    is_skipping: bool = False  # True if a test skips all waiting.
+    started_ms: int = field(default_factory=wall_ms)
+
+    @property
+    def due_topics(self) -> list[str]:
+        return [each.due for each in self.later_topics]
+
+    @property
+    def waiting_topics(self) -> list[str]:
+        return [each.waiting for each in self.later_topics]
+
+    def later_topics_of(self, source: str) -> LaterTopics:
+        """Return where a job waits that was fetched from `source`."""
+        for topic in self.topics:
+            if source in (topic, retry_topic(self.group, topic), due_topic(self.group, topic)):
+                return LaterTopics.of(self.group, topic)
+        raise ClientError("the topic of a job for later was deleted")
+
+    def is_early(self, due_ms: int, *, now_ms: int) -> bool:
+        return due_ms > now_ms and not self.is_skipping
 
     def delay_s(self, attempt: int) -> float:
         """Return how long the worker itself must delay the release of a failed job."""
@@ -84,7 +125,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         retry_topics = self._check_topics(group, topics)
         try:
             self._refuse_other_type(group, "share")
-            return self._set_up(group, topics, retry_topics, level)
+            queue = self._set_up(group, topics, retry_topics, level)
         except NotAuthorized as error:
             if error.code == Code.GROUP_AUTHORIZATION_FAILED:
                 allow = self._advice_to_allow(
@@ -95,10 +136,36 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                     f"this user may not set up group {group}, so jobs could be skipped. {allow}",
                 ) from None
             raise
+        return replace(
+            queue,
+            later_topics=self._visible_later_topics(group, topics),
+            is_skipping=skips_waiting(self._brokers.cluster_id),
+        )
+
+    def _visible_later_topics(self, group: str, topics: Sequence[str]) -> list[LaterTopics]:
+        wanted = [LaterTopics.of(group, topic) for topic in topics]
+        found = self._brokers.metadata([name for each in wanted for name in each]).topics
+        hidden = {each.name for each in found if each.error_code == Code.TOPIC_AUTHORIZATION_FAILED}
+        return [each for each in wanted if hidden.isdisjoint(each)]
 
     def is_empty(self, queue: Queue) -> bool:
-        """Return True if the group has finished all committed jobs. Raises ClientError."""
-        partitions = list(self._brokers.leaders([*queue.topics, *queue.retry_topics]))
+        """Return True if the group has finished all committed jobs that are due soon.
+
+        Raises ClientError.
+        """
+        if not self._has_finished(queue):
+            return False
+        left = unfinished_in(self._brokers, queue.group, queue.waiting_topics)
+        until_ms = max(wall_ms(), queue.started_ms + AWAITED_MS)
+        for record in first_records(self._brokers, {key: each.start for key, each in left.items()}):
+            if not queue.is_early(wait_end_ms(record, now_ms=wall_ms()), now_ms=until_ms):
+                return False
+        # A job may have moved to the due topic meanwhile.
+        return not left or self._has_finished(queue)
+
+    def _has_finished(self, queue: Queue) -> bool:
+        topics = [*queue.topics, *queue.retry_topics, *queue.due_topics]
+        partitions = list(self._brokers.leaders(topics))
         positions = self._positions(queue.group)
         for key, (start, end) in bounds_of(self._brokers, partitions, is_committed=True).items():
             position = positions.get(key, ShareOffset(start, lag=None))

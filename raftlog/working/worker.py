@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import Any, Final
 
@@ -18,17 +18,21 @@ from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.client.session import Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey
+from raftlog.ids import TopicId
 from raftlog.records.fetching.broker_threads import Address
 from raftlog.records.share_groups.acquired import ACCEPTED, REJECTED, RELEASED, RENEWED
 from raftlog.records.share_groups.share_membership import SharePlace
 from raftlog.records.share_groups.share_sessions import Answer, Plan, ShareSessions
-from raftlog.system.clocks import monotonic_s
+from raftlog.system.clocks import monotonic_s, wall_ms
 from raftlog.text.display import counted
 
 from . import logger
-from .fetched_jobs import FetchedJobs
+from .delays import Retry
+from .fetched_jobs import FetchedJobs, QueueJob
 from .group_setup import Queue
 from .handlers import Handlers, Reject, failure_of
+from .later.bulk_fetches import BulkFetches
+from .later.postponing import Postponing
 from .locks import Job, Lock, Locks
 
 TICK_S: Final = 0.1  # The longest wait while jobs run. A waiting fetch holds up acknowledgements.
@@ -37,32 +41,49 @@ VISIT_S: Final = 0.2  # With several leaders, each is asked at least this often.
 GATHER_S: Final = 0.005  # The next request waits this long for the jobs of the last fetch to end.
 ALONE_S_MAX: Final = 30.0  # A suspect job that has not crashed by then holds up no others.
 FAILED_MAX: Final = 10_000  # The most failed attempts to remember.
+SKIPPED_WAITS_MAX: Final = 100  # For one job, so that an endless `Retry` does not hang a test.
 
 
 class Worker:
     """One member of a share group. `run` can be called once."""
 
     def __init__(
-        self, session: Session, queue: Queue, handlers: Handlers, *, is_done: Callable[[], bool]
+        self,
+        session: Session,
+        queue: Queue,
+        handlers: Handlers,
+        *,
+        is_done: Callable[[], bool],
+        may_wait: bool = True,
     ) -> None:
-        """Join the group. `is_done` is asked whenever the worker is idle. Raises Unreachable."""
+        """Join the group. `is_done` is asked whenever the worker is idle. Raises Unreachable.
+
+        If it `may_wait`, a worker that is not allowed to store early jobs keeps them locked.
+        """
+        self._may_wait = may_wait
         self._is_done = is_done
         self._queue = queue
         self._timeout_s = session.timeout_s
         self._sessions = ShareSessions(
             session,
             queue.group,
-            [*queue.topics, *queue.retry_topics],
+            [*queue.topics, *queue.retry_topics, *queue.due_topics, *queue.waiting_topics],
             on_outage=lambda: logger.warning("no broker can be reached, still trying"),
         )
         self._handlers = handlers
         handlers.on_end = self._sessions.wake
         self._locks = Locks()
-        self._fetched_jobs = FetchedJobs(queue.retry_topics)
+        self._fetched_jobs = FetchedJobs(queue.retry_topics, queue.due_topics)
+        self._postponing = Postponing(session, queue, wake=self._sessions.wake)
+        self._bulk_fetches = BulkFetches()
+        self._in_bulk: set[Address] = set()  # The brokers with an open bulk fetch.
+        self._was_bulk = False  # True if the last fetch was one.
+        self._waiting_ids: set[TopicId] = set()
+        self._is_stopping = False
         self._failed: deque[str] = deque(maxlen=FAILED_MAX)
         self._suspects: set[Job] = set()  # No more jobs are fetched while one of these runs.
         self._alone_until_s = 0.0
-        self._newest: list[Job] = []  # The jobs of the last fetch.
+        self._newest: list[QueueJob] = []  # The jobs of the last fetch.
         self._gather_until_s = 0.0
         self._fetching: set[Address] = set()
         self._fetched_s: dict[Address, float] = {}
@@ -72,11 +93,12 @@ class Worker:
 
     def run(self, should_stop: Callable[[], bool]) -> None:
         """Work until told to stop. Raises ClientError, after the running jobs have ended."""
-        with closing(self._sessions):
+        with closing(self._sessions), closing(self._postponing):
             try:
                 while not should_stop():
                     self._handlers.check()
-                    self._step(self._sessions.plan(with_unassigned=True))
+                    self._postponing.check(may_wait=self._may_wait)
+                    self._step(self._plan())
                     if not self._locks.held and not self._fetching and self._is_done():
                         break
             except ClientError:
@@ -85,9 +107,31 @@ class Worker:
             self._finish()
             self._sessions.is_planned_end = True
 
+    def _plan(self) -> Plan:
+        """Return where to fetch jobs. The waiting topics are left to their movers."""
+        sessions = self._sessions
+        plan = sessions.plan(with_unassigned=True)
+        ids = {name: topic_id for topic_id, name in sessions.leaders.names.items()}
+        for topics in self._queue.later_topics:
+            topic_id = ids.get(topics.waiting)
+            if topic_id is None and topics in self._postponing.written:
+                sessions.leaders.refresh(is_searching=True, is_slow=False)
+            elif topic_id is not None and topic_id not in self._waiting_ids:
+                self._waiting_ids.add(topic_id)
+                sessions.member.beat_now()
+                self._postponing.start_mover(topics)
+        if not self._waiting_ids:
+            return plan
+        return {
+            address: kept
+            for address, places in plan.items()
+            if (kept := frozenset(each for each in places if each[0] not in self._waiting_ids))
+        }
+
     def _finish(self) -> None:
         """Wait for the running jobs, and then up to the timeout for their acknowledgements."""
         logger.info("stopping after %s", counted(len(self._handlers.running), "running job"))
+        self._is_stopping = True
         last_busy_s = monotonic_s()
         while self._handlers.running or self._locks.held or self._sessions.asking:
             if self._handlers.running:
@@ -106,7 +150,14 @@ class Worker:
     def _step(self, plan: Plan) -> None:
         for job, error in self._handlers.take_ended():
             self._suspects.discard(job)
+            assert isinstance(job, QueueJob)
             self._decide(job, error)
+        for jobs, are_stored in self._postponing.take_outcomes():
+            if are_stored or self._is_stopping:
+                for job in jobs:
+                    job.kind = ACCEPTED if are_stored else RELEASED
+            else:
+                self._start_or_store(jobs)
         if monotonic_s() > self._alone_until_s:
             self._suspects.clear()
         wait_s = self._gather_until_s - monotonic_s()
@@ -116,52 +167,106 @@ class Worker:
         if (answer := self._sessions.receive(wait_s)) is not None:
             self._take_answer(answer)
 
-    def _decide(self, job: Job, error: BaseException | None) -> None:
+    def _decide(self, job: QueueJob, error: BaseException | None) -> None:
         """Choose the acknowledgement of a job that has ended."""
         if error is None:
             job.kind = ACCEPTED
+            return
+        if isinstance(error, Retry):
+            job.earlier_attempts = job.attempt
+        if self._queue.is_skipping and not isinstance(error, Reject):
+            self._repeat_at_once(job, error)
+            return
+        if isinstance(error, Retry):
+            job.attempt += 1
+            job.due_ms = wall_ms() + math.ceil(error.after_s * 1000) + 1  # The clock rounds down.
+            self._postponing.store([job])
             return
         # Only the broker knows which attempt is the last: the group's limit can change.
         job.failure = failure_of(error)
         if isinstance(error, Reject):
             job.kind = REJECTED
             logger.error("job %s is rejected, and given up: %r", job, error)
-        elif job.attempt >= self._queue.attempts_max:
+        elif job.deliveries >= self._queue.attempts_max:
             job.kind = RELEASED
             logger.error("job %s is given up after %d attempts", job, job.attempt, exc_info=error)
         else:
             job.kind = RELEASED
-            job.delayed_until_s = monotonic_s() + self._queue.delay_s(job.attempt)
+            job.delayed_until_s = monotonic_s() + self._queue.delay_s(job.deliveries)
             self._failed.append(str(job))
-            trace = error if job.attempt == 1 else None
+            trace = error if job.deliveries == 1 else None
             logger.warning(
                 "job %s failed in attempt %d: %r", job, job.attempt, error, exc_info=trace
             )
+
+    def _repeat_at_once(self, job: QueueJob, error: BaseException) -> None:
+        """In a test, run a job again under the same lock: a release would start the backoff."""
+        is_last = job.deliveries >= self._queue.attempts_max and not isinstance(error, Retry)
+        if is_last or job.attempt >= SKIPPED_WAITS_MAX:
+            job.kind = REJECTED
+            job.failure = failure_of(error)
+            logger.error("job %s is given up after %d attempts", job, job.attempt, exc_info=error)
+            return
+        if not isinstance(error, Retry):
+            logger.warning("job %s failed in attempt %d: %r", job, job.attempt, error)
+        job.attempt += 1
+        self._handlers.start(job)
 
     def _send(self, plan: Plan) -> None:
         sessions = self._sessions
         now_s = monotonic_s()
         source, wait_s = self._next_source(plan, now_s)
+        bulk_place = None
+        if bulk := self._next_bulk(plan, now_s):
+            wait_s = 0
+            # The two kinds of fetch alternate, so that free threads get jobs from everywhere.
+            if source is None or not self._was_bulk:
+                source, bulk_place = bulk
         for address in {source, *(lock.address for lock in self._locks.held.values())}:
             if address is None or address in sessions.asking:
                 continue
             due = self._locks.take_due(address, now_s=now_s, renewal_s=sessions.renewal_s)
             # A request that renews locks can't fetch.
             renews = any(each.kind == RENEWED for ranges in due.values() for each in ranges)
-            if address == source and not renews:
+            # A fetch also gets jobs from the partitions that it acknowledges.
+            is_too_wide = bulk_place is not None and not due.keys() <= {bulk_place}
+            if address == source and not renews and not is_too_wide:
+                places = plan[address]
+                count = self._handlers.free_count
+                self._was_bulk = bulk_place is not None
+                if bulk_place is not None:
+                    places = frozenset({bulk_place})
+                    count = self._bulk_fetches.counts.pop(bulk_place)
+                    self._in_bulk.add(address)
                 if any(lock.sent is None for lock in self._locks.held.values()):
                     wait_s = min(wait_s, TICK_S)
                 self._fetching.add(address)
                 sessions.fetch(
                     address,
-                    plan[address],
+                    places,
                     due,
                     wait_ms=math.ceil(wait_s * 1000),
-                    count=self._handlers.free_count,
+                    count=count,
                     is_strict=True,
                 )
             elif due:
                 sessions.acknowledge(address, due)
+
+    def _next_bulk(self, plan: Plan, now_s: float) -> tuple[Address, SharePlace] | None:
+        """Return a partition in which early jobs are likely, and its leader."""
+        if not self._waiting_ids or self._fetching or self._suspects:
+            return None
+        leaders = {
+            place: address
+            for address, places in plan.items()
+            if address is not None and address not in self._sessions.asking
+            for place in places
+            if self._sessions.key(place).topic in self._queue.topics
+        }
+        if not self._handlers.free_count:
+            self._bulk_fetches.probe(leaders, now_s=now_s)
+        place = next((each for each in self._bulk_fetches.counts if each in leaders), None)
+        return (leaders[place], place) if place and self._postponing.has_room else None
 
     def _next_source(self, plan: Plan, now_s: float) -> tuple[Address | None, float]:
         """Return the broker to fetch from, and how long the fetch may wait there.
@@ -211,35 +316,59 @@ class Worker:
         self._with_jobs.discard(address)
         self._fetched_s[address] = now_s
         self._newest = []
+        is_bulk = address in self._in_bulk
+        self._in_bulk.discard(address)
         for place, item in answer.items.items():
             if item.error_code:
                 self._fetch_failed(place, item)
             elif item.acquired_records:
                 self._with_jobs.add(address)
                 self._preferred = address
+                jobs = []
                 for offset, job in self._fetched_jobs.of(self._sessions.key(place), item):
                     is_new = self._locks.add(place, offset, Lock(job, address, now_s))
-                    if is_new and job.record is not None:
-                        self._start(job)
+                    if is_new and job.kind == RENEWED:
+                        jobs.append(job)
+                early_count = self._start_or_store(jobs, is_bulk=is_bulk)
+                self._bulk_fetches.fetched(place, early_count=early_count)
+        if not is_bulk:
+            self._bulk_fetches.put_off_probes(now_s=now_s)
         if suspects := set(filter(self._is_suspect, self._newest)):
             self._suspects |= suspects
             self._alone_until_s = now_s + ALONE_S_MAX
         self._gather_until_s = monotonic_s() + GATHER_S
 
-    def _start(self, job: Job) -> None:
+    def _start_or_store(self, jobs: Sequence[QueueJob], *, is_bulk: bool = False) -> int:
+        """Return how many of the jobs are early."""
+        now_ms = wall_ms()
+        early = []
+        surplus = []
+        for job in jobs:
+            if self._queue.is_early(job.due_ms, now_ms=now_ms):
+                early.append(job)
+            # A job that has failed stays here, because a copy would get all attempts again.
+            elif is_bulk and not self._handlers.free_count and job.deliveries == 1:
+                surplus.append(job)
+            else:
+                self._start(job)
+        self._postponing.store(surplus + early)
+        return len(early)
+
+    def _start(self, job: QueueJob) -> None:
         if job.record in self._handlers.succeeded_late:
             job.kind = ACCEPTED
         else:
             self._handlers.start(job)
             self._newest.append(job)
 
-    def _is_suspect(self, job: Job) -> bool:
+    def _is_suspect(self, job: QueueJob) -> bool:
         """Return True in the last two attempts of a job that may have killed other workers.
 
         Another crash must not use up the attempts of its neighbours, which may be one attempt
         ahead. A job that this worker has seen fail is harmless.
         """
-        return job.attempt >= max(2, self._queue.attempts_max - 1) and str(job) not in self._failed
+        is_late = job.deliveries >= max(2, self._queue.attempts_max - 1)
+        return is_late and str(job) not in self._failed
 
     def _fetch_failed(self, place: SharePlace, item: Any) -> None:
         error = self._sessions.fetch_failed(place, item)

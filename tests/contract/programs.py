@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, redirect_stdout, suppress
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from raftlog_cli.main import run
 
@@ -22,6 +22,7 @@ from tests.waiting import WAIT_S
 Keys: TypeAlias = Mapping[str, str | bool]  # A table of jobs.toml. The first key is the kind.
 
 REJECTED_ID: Final = 3
+WAITING_ID: Final = 4
 
 
 def job(name: str, keys: Keys, servers: str) -> int:
@@ -72,9 +73,15 @@ def consumer(group: str, topic: str, servers: str, handled: Path, *, follow: boo
     return 0
 
 
-def worker(group: str, topic: str, servers: str, handled: Path, **modes: bool) -> int:
-    def handle(record: raftlog.Record) -> None:
+def worker(
+    group: str, topic: str, servers: str, handled: Path, *, puts_off: bool = False, **modes: bool
+) -> int:
+    def handle(record: Any) -> None:
+        if puts_off and record.attempt == 1:
+            raise raftlog.Retry(after_s=0.3)
         _note(record, handled)
+        if puts_off and int(record.key) == WAITING_ID:
+            raise raftlog.Retry(after_s=30 * 86_400)
         if int(record.key) == REJECTED_ID:
             raise raftlog.Reject("declined")
 

@@ -143,6 +143,21 @@ class Queue(Application):
         return lags == [0] * self.world.partition_count
 
 
+class Later(Queue):
+    """Each job waits before it runs. One then waits for weeks, and must outlast the event."""
+
+    def start(self, *, is_plain: bool = False) -> None:
+        self._start(self._program(programs.worker, puts_off=True))
+
+    def catch_up(self) -> None:
+        program = self._program(programs.worker, puts_off=True, until_empty=True)
+        assert self._start(program).wait() == 0
+        self.stop()
+        self._dismiss_letter()
+        if programs.WAITING_ID in self.answer():
+            assert self.site.admin.describe_group(self.name).waiting, "the waiting job is lost"
+
+
 class Ordered(Application):
     def start(self, *, is_plain: bool = False) -> None:
         self._start(self._program(programs.worker, ordered=True))
@@ -328,6 +343,7 @@ def _undeleted(records: list[Record]) -> list[int]:
 READERS: Final = {
     "group": Group,
     "queue": Queue,
+    "later": Later,
     "ordered": Ordered,
     "filter": Filter,
     "window": Window,

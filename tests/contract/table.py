@@ -17,6 +17,7 @@ TABLE: Final = """
                 kill   rival  outage partitions ten_days near   no_right upstream first_copy
 group           exact  exact  exact  exact*     exact    warns  warns    (a)      exact
 queue           exact  exact  exact  exact      exact    warns  warns    (a)      exact*
+later           exact  exact* exact* exact*     exact*   warns* warns*   (a)      exact*
 ordered         exact  exact* exact* exact*     exact*   warns* warns*   (a)      exact*
 filter          exact* exact* exact* exact*     exact*   warns* warns*   warns*   exact*
 window          exact* exact* exact* exact*     exact*   warns* warns*   (b)      exact*
@@ -36,6 +37,7 @@ capture         exact  exact  exact  (d)        exact    (d)    (d)      warns  
                 overtaken compacted recreated truncation older_files restore lagging failover move
 group           says      (e)       exact     warns      exact       exact*  exact   exact    exact*
 queue           says      (e)       exact     exact      exact*      exact   exact   exact    exact
+later           says*     (e)       exact*    exact*     exact*      exact   exact*  exact    exact*
 ordered         says      (e)       exact*    exact      exact*      exact*  exact*  exact*   exact*
 filter          gap*      gap       gap*      gap*       exact*      exact*  exact*  exact*   exact*
 window          gap       (b)       gap*      stops      exact*      exact*  exact*  exact*   exact*

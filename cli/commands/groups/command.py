@@ -242,6 +242,8 @@ def print_head(group: GroupDescription, progress: GroupProgress | None) -> None:
         if not (key in ("epoch", "assignment_epoch") and value is None)
     }
     shown |= {"members": len(group.members), "lag": lag_text(group)}
+    if group.waiting:
+        shown["waiting"] = f"{counted(group.waiting, 'job')} for later"
     if progress is not None:
         shown["pace"] = str(progress.pace) if group.members else "the group has no members"
     print_pairs(shown)
@@ -328,6 +330,7 @@ def group_row(group: GroupDescription, progress: GroupProgress | None) -> dict[s
     return head_of(group) | {
         "lag": group.lag,
         "lag_max": group.lag_max,
+        **({"waiting": group.waiting} if group.type == SHARE else {}),
         **watched,
         "partitions_without_lag": sum(each.lag is None for each in group.partitions),
         "members": list(map(member_row, group.members)),

@@ -9,7 +9,7 @@ from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import TopicPartition
+from raftlog.ids import TopicPartition, is_waiting_topic
 
 from .groups import by_coordinator
 
@@ -37,12 +37,15 @@ def share_offsets(
     *,
     is_strict: bool = False,
     with_batches: bool = False,
+    with_waiting: bool = False,
     errors: dict[str, ClientError] | None = None,
 ) -> dict[str, dict[TopicPartition, ShareOffset]]:
     """Return the offsets of share groups in all partitions that they read.
 
     A coordinator that does not report them gives none. A group or a partition with an error is
     left out, unless `is_strict`. `errors` gets one error of each such group. Raises ClientError.
+
+    Jobs for later are not lag, so their waiting topics are left out, unless `with_waiting`.
     """
 
     def ask() -> dict[str, dict[TopicPartition, ShareOffset]]:
@@ -72,13 +75,13 @@ def share_offsets(
                             error := error_of(each.error_code, each.error_message)
                         ):
                             errors[group.group_id] = error
-                found[group.group_id] = _offsets(group)
+                found[group.group_id] = _offsets(group, with_waiting=with_waiting)
         return found
 
     return brokers.retry(ask)
 
 
-def _offsets(group: Fields) -> dict[TopicPartition, ShareOffset]:
+def _offsets(group: Fields, *, with_waiting: bool) -> dict[TopicPartition, ShareOffset]:
     def known(number: int) -> int | None:
         return None if number < 0 else number
 
@@ -87,6 +90,7 @@ def _offsets(group: Fields) -> dict[TopicPartition, ShareOffset]:
             known(item.start_offset), known(getattr(item, "lag", -1)), _batches(item)
         )
         for topic in group.topics
+        if with_waiting or not is_waiting_topic(topic.topic_name)
         for item in topic.partitions
         if int(item.error_code) == 0
     }

@@ -27,6 +27,7 @@ from raftlog.records.dead_letters.admin import DeadLetterAdmin
 from raftlog.records.dead_letters.letters import OpenLetters, Position, open_letters
 from raftlog.records.dead_letters.names import HEADER
 from raftlog.records.text.lines import Consumed
+from raftlog.records.waiting_jobs import WaitingJob
 from raftlog.text.display import counted
 from raftlog.text.shell import shell_command
 
@@ -158,11 +159,16 @@ def read_letters(
 
 def headers_of(letter: Consumed) -> dict[str, str]:
     """Return the headers of a dead letter without their prefix, such as `topic` and `message`."""
-    return {
+    headers = {
         name.removeprefix(HEADER): cut(value.decode(errors="replace"), HEADER_CHARS_MAX)
         for name, value in letter.headers
         if name.startswith(HEADER) and value
     }
+    job = WaitingJob.parse(letter).record
+    if job is not letter:  # The broker knows only the topic in which a job for later became due.
+        topic = cut(job.topic, HEADER_CHARS_MAX)
+        headers |= {"topic": topic, "partition": str(job.partition), "offset": str(job.offset)}
+    return headers
 
 
 async def close_letters(request: Request) -> Response:

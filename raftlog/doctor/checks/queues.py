@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from raftlog.admin.dead_letter_topics import KEEP_LETTERS, TOPIC_NAME
 from raftlog.admin.retry_topics import retry_prefix
-from raftlog.ids import TopicPartition
+from raftlog.ids import TopicPartition, is_waiting_topic
 from raftlog.pipeline.group_verdict import planned_pause_s
 from raftlog.pipeline.holdups import STILL_S, Presence, is_unusually_long
 from raftlog.pipeline.margins import NIGHTLY_PAUSE_MS_MAX
@@ -144,6 +144,8 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
                 records=queue.unattended.total(),
                 waited_s=queue.unattended_ms // 1000,
             )
+        if queue.overdue_ms > UNATTENDED_MS_MAX and _pause_s(queue) is None:
+            yield _overdue(queue)
         yield from _failing(facts, queue)
         if (still := _standstill(queue)) and still.is_unusual:
             yield _finding(
@@ -162,9 +164,25 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
         yield from _short_retentions(facts, queue)
 
 
+def _overdue(queue: Queue) -> Finding:
+    advice = "Start a worker."
+    if queue.subscribed:
+        advice = "Its workers are too old for such jobs, or too busy, or their logs have an error."
+    return _finding(
+        queue,
+        Cause.WORKERS_STILL if queue.subscribed else Cause.NO_WORKER,
+        f"the jobs for later of group {queue.group} are overdue by up to "
+        f"{duration_text(queue.overdue_ms / 1000)}",
+        f"They are kept, but only a worker moves them towards their time. {advice}",
+        Fix(_groups("describe", queue), "shows how many wait"),
+        records=queue.later_count,
+        waited_s=queue.overdue_ms // 1000,
+    )
+
+
 def _pause_s(queue: Queue) -> float | None:
     """Return how long ago all workers have ended on purpose, unless a nightly run is overdue."""
-    if queue.subscribed or queue.unattended_ms > NIGHTLY_PAUSE_MS_MAX:
+    if queue.subscribed or max(queue.unattended_ms, queue.overdue_ms) > NIGHTLY_PAUSE_MS_MAX:
         return None
     return planned_pause_s(queue.work)
 
@@ -262,7 +280,9 @@ def _shared_standstill(queue: Queue) -> _Standstill | None:
 
 
 def _topic_work(queue: Queue) -> list[TopicWork]:
-    return [each for report in queue.work for each in report.topics]
+    return [
+        each for report in queue.work for each in report.topics if not is_waiting_topic(each.topic)
+    ]
 
 
 def _exceptions(queue: Queue) -> dict[tuple[TopicPartition, int], str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.admin.queries.configs import (
@@ -64,13 +65,14 @@ def read_queues(brokers: Brokers, names: Sequence[GroupId] | None = None) -> Que
     if names is None:
         names = [group.name for group in list_groups(brokers) if group.type == SHARE]
     errors: dict[GroupId, ClientError] = {}
+    read = partial(share_offsets, brokers, with_batches=True, with_waiting=True, errors=errors)
     try:
-        found = share_offsets(brokers, names, with_batches=True, errors=errors) if names else {}
+        found = read(names) if names else {}
     except NotAuthorized:
         found = {}
         for name in names:
             try:
-                found |= share_offsets(brokers, [name], with_batches=True, errors=errors)
+                found |= read([name])
             except NotAuthorized as error:
                 errors[name] = error
     return Queues({name: _past_finished(brokers, name, at) for name, at in found.items()}, errors)
@@ -83,7 +85,7 @@ def _past_finished(brokers: Brokers, name: GroupId, positions: Positions) -> Pos
     if all(positions[key].start == end for key, end in ends.items()):
         return positions
     # Only a lag from after these ends proves that no job has arrived before them.
-    again = share_offsets(brokers, [name])[name]
+    again = share_offsets(brokers, [name], with_waiting=True)[name]
     moved = {key: ShareOffset(ends[key], 0) for key in ends if key in again and again[key].lag == 0}
     return {**positions, **moved}
 

@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from raftlog.admin.retry_topics import GROUP_CHARACTERS_MAX, retry_prefix, unique_name
+from raftlog.ids import DUE_MARK, WAITING_MARK
 from raftlog.protocol.letter_headers import PREFIX
 
 HEADER: Final = PREFIX
@@ -29,3 +30,16 @@ def retry_topic(group: str, topic: str) -> str:
     if topic.startswith(prefix):
         return topic
     return prefix + unique_name(topic, topic, TOPIC_CHARACTERS_MAX)
+
+
+def waiting_topic(group: str, topic: str) -> str:
+    """Return where the jobs of a topic wait for their time: `retry.GROUP.__waiting.TOPIC`."""
+    return retry_topic(group, WAITING_MARK + topic)
+
+
+def due_topic(group: str, topic: str) -> str:
+    """Return where a group gets the jobs that have waited: `retry.GROUP.__due.TOPIC`.
+
+    They can't share the retry topic, whose last record must have the position of the last retry.
+    """
+    return retry_topic(group, DUE_MARK + topic)

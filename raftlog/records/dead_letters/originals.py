@@ -7,6 +7,7 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from raftlog.admin.queries.topics import describe_topics
+from raftlog.admin.retry_topics import is_later_topic
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotFound
 from raftlog.ids import TopicPartition
@@ -14,6 +15,7 @@ from raftlog.protocol.letter_headers import job_headers
 
 from ..fetching.single_fetch import read_windows
 from ..text.lines import Consumed
+from ..waiting_jobs import WaitingJob
 from .names import HEADER, POSITION_HEADER, retry_topic
 
 ORIGIN_HEADERS: Final = tuple(HEADER + name for name in ("topic", "partition", "offset"))
@@ -47,13 +49,19 @@ def with_jobs(brokers: Brokers, group: str, letters: Sequence[Consumed]) -> Iter
             if not _has_copy(letter):
                 continue
             job = letter._replace(headers=job_headers(letter.headers))
+        if is_later_topic(group, origin.key.topic):
+            first = WaitingJob.parse(job).record
+            if first is not job:
+                job = first
+                origin = Origin(TopicPartition(first.topic, first.partition), first.offset)
         headers = [header for header in job.headers if header[0] != POSITION_HEADER]
         # A job that this group has retried before keeps its first origin. In any other topic, such
         # headers belong to another job: a handler has forwarded them.
         was_retried = retry_topic(group, origin.key.topic) == origin.key.topic
         if not was_retried or origin_of(job) is None:
             headers = [header for header in headers if header[0] not in ORIGIN_HEADERS]
-            headers += [header for header in letter.headers if header[0] in ORIGIN_HEADERS]
+            values = (str(each).encode() for each in (*origin.key, origin.offset))
+            headers += zip(ORIGIN_HEADERS, values, strict=True)
         yield letter._replace(topic=origin.key.topic, key=job.key, value=job.value, headers=headers)
 
 

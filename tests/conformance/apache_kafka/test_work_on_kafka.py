@@ -13,6 +13,7 @@ from raftlog.testing import Cluster
 from tests.kafka_node import running_kafka
 from tests.mirror.mirror_helpers import Pair
 from tests.queues.deployments import check_deployments
+from tests.queues.later import check_jobs_for_later
 from tests.queues.workers import working
 from tests.waiting import eventually
 
@@ -68,5 +69,6 @@ def test_an_outage_and_a_slow_job_cost_nothing(
         assert [each.value for each in admin.consume("dlq.jobs")] == [b"99"]
         check_move_to_raftlog(servers)
         check_ordered_workers(servers, admin)
+        check_jobs_for_later(servers, admin, "later")
     assert "the worker delays failed jobs itself" in caplog.text
     assert "lock" not in "".join(caplog.messages)

@@ -1,0 +1,112 @@
+"""How a queue stores its jobs for later. Clusters keep this form: never change it.
+
+The waiting topic has a partition for each of WAITS_MS. A job is written to the longest wait that
+ends before it is due. After that wait, it moves to a shorter one, and at last to the due topic.
+The waits in a partition end in the order of its offsets, so only its first job has to be watched.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from raftlog.admin.queries.offsets import bounds_of
+from raftlog.admin.queries.shares import ShareOffset, share_offsets
+from raftlog.admin.retry_topics import is_later_topic
+from raftlog.client.brokers import Brokers
+from raftlog.ids import TopicPartition
+from raftlog.protocol.batches import Record
+
+from .fetching.single_fetch import read_windows
+from .text.lines import Consumed
+
+WAITS_MS: Final = tuple(400 * 3**number for number in range(14))  # The longest is about a week.
+SKEW_MS_MAX: Final = 1000
+# The last header of a stored job: `1 DUE_MS ATTEMPTS TIMESTAMP_MS PARTITION OFFSET TOPIC`.
+WAITING_HEADER: Final = "__raftlog.waiting"
+
+
+class WaitingJob(NamedTuple):
+    """A job as its handler sees it, its time, and how often it has run."""
+
+    record: Consumed
+    due_ms: int = 0
+    attempts: int = 0
+
+    @classmethod
+    def parse(cls, stored: Consumed) -> WaitingJob:
+        """Read a record of a waiting or due topic. One without the header is due as it is."""
+        if stored.headers and stored.headers[-1][0] == WAITING_HEADER:
+            *headers, (_, text) = stored.headers
+            with suppress(ValueError):
+                _version, *numbers, topic = (text or b"").decode().split()
+                due_ms, attempts, time_ms, partition, offset = map(int, numbers)
+                job = Consumed(topic, partition, offset, time_ms, stored.key, stored.value, headers)
+                return cls(job, due_ms, attempts)
+        return cls(stored)
+
+    def stored(self, *, now_ms: int) -> Record:
+        job = self.record
+        time_ms = -1 if job.timestamp_ms is None else job.timestamp_ms
+        text = f"1 {self.due_ms} {self.attempts} {time_ms} {job.partition} {job.offset} {job.topic}"
+        headers = (*job.headers, (WAITING_HEADER, text.encode()))
+        return Record(0, now_ms, job.key, job.value, headers)
+
+
+def partition_for(left_ms: int) -> int:
+    """Return the partition of the waiting topic for a job that is due after this time."""
+    return max(0, bisect_right(WAITS_MS, left_ms) - 1)
+
+
+def wait_end_ms(stored: Consumed, *, now_ms: int) -> int:
+    """Return when a record of a waiting topic has to move on."""
+    written_ms = stored.timestamp_ms or 0
+    if written_ms > now_ms + SKEW_MS_MAX:
+        return now_ms  # Its writer's clock is ahead, so it would hold up the jobs behind it.
+    wait_ms = WAITS_MS[min(stored.partition, len(WAITS_MS) - 1)]
+    return min(written_ms + wait_ms, WaitingJob.parse(stored).due_ms)
+
+
+class Unfinished(NamedTuple):
+    """The offsets of a partition from a group's position on.
+
+    On Apache Kafka, the first of them may be finished. `job_count` leaves those out.
+    """
+
+    start: int
+    end: int
+    job_count: int
+    is_unsettled: bool  # The position is missing, or beyond the end. A share fetch sets it.
+
+
+def unfinished_in(
+    brokers: Brokers, group: str, topics: Collection[str]
+) -> dict[TopicPartition, Unfinished]:
+    """Return what is left in each partition of the topics that exist. Raises ClientError."""
+    keys = list(brokers.leaders(topics)) if topics else []
+    if not keys:
+        return {}
+    # Only a lag from after these ends proves that all jobs before them are finished.
+    bounds = bounds_of(brokers, keys, is_committed=False)
+    positions = share_offsets(brokers, [group], with_waiting=True)[group]
+    found = {}
+    for key, (first, end) in bounds.items():
+        at = positions.get(key, ShareOffset(None, None))
+        start = end if at.lag == 0 else min(max(first, at.start or 0), end)
+        count = end - start if at.lag is None else min(at.lag, end - start)
+        is_unsettled = count > 0 if at.start is None else at.start > end
+        found[key] = Unfinished(start, end, count, is_unsettled)
+    return found
+
+
+def later_topics_in(brokers: Brokers, group: str) -> list[str]:
+    """Return the waiting and due topics that a group has. Raises ClientError."""
+    return sorted({key.topic for key in brokers.leaders() if is_later_topic(group, key.topic)})
+
+
+def first_records(brokers: Brokers, offsets: Mapping[TopicPartition, int]) -> Iterator[Consumed]:
+    """Yield the record at each of these offsets, if there is one. Raises ClientError."""
+    if offsets:
+        yield from read_windows(brokers, {key: (at, at + 1) for key, at in offsets.items()})

@@ -1,0 +1,121 @@
+"""Writes jobs for later to the partitions for their times, and creates the topics at first use."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from raftlog.admin.dead_letter_topics import KEEP_LETTERS
+from raftlog.admin.queries.configs import Resource, config_values
+from raftlog.admin.queries.records import PartitionClient
+from raftlog.admin.queries.rights import lacking_rights
+from raftlog.admin.queries.topics import create_if_missing
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import NotAuthorized, Refused, Unreachable
+from raftlog.codes import Code
+from raftlog.grouping import grouped
+from raftlog.ids import TopicPartition
+from raftlog.protocol.acls import Operation
+from raftlog.protocol.batches import Compression, Record
+from raftlog.records.dead_letters.retrying import BATCH_BYTES_MAX, TOPIC_CONFIGS
+from raftlog.records.record import TIMESTAMP_MS_MAX
+from raftlog.records.text.lines import Consumed
+from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for
+from raftlog.system.clocks import wall_ms
+from raftlog.text.shell import shell_command
+
+from .. import logger
+from ..group_setup import START, LaterTopics, Queue
+
+CONFIGS: Final = {
+    **TOPIC_CONFIGS,
+    **KEEP_LETTERS,  # Retention can't know what is finished, so the mover deletes records.
+    "message.timestamp.type": "CreateTime",  # Waits must not depend on the brokers' clocks.
+    "message.timestamp.after.max.ms": str(TIMESTAMP_MS_MAX),
+    "message.timestamp.before.max.ms": str(TIMESTAMP_MS_MAX),
+    "segment.ms": str(24 * 3600 * 1000),  # Only whole segments free their space.
+}
+
+
+class Writer:
+    """It belongs to one thread. After a ClientError, use a new one: its producers are in doubt."""
+
+    def __init__(self, brokers: Brokers, queue: Queue) -> None:
+        self._brokers = brokers
+        self._queue = queue
+        self._prepared: set[LaterTopics] = set()
+        self._clients: dict[TopicPartition, PartitionClient] = {}
+
+    def prepare(self, topics: LaterTopics) -> None:
+        """Make sure that jobs can be written to these topics, and will be read from there."""
+        if topics in self._prepared:
+            return
+        if topics not in self._queue.later_topics:
+            raise NotAuthorized(Code.TOPIC_AUTHORIZATION_FAILED, f"{topics.waiting} is hidden")
+        group = self._queue.group
+        if config_values(self._brokers, Resource("group", group)).get(START) != "earliest":
+            names = [group, f"{START}=earliest"]
+            command = shell_command("raftlog", "configs", "set", "group", names=names)
+            raise Refused(
+                Code.INVALID_CONFIG,
+                f"group {group} could skip jobs for later. Run `{command}`; "
+                "the group keeps its positions",
+            )
+        self._create(topics.due, partitions=1)
+        self._create(topics.waiting, partitions=len(WAITS_MS))
+        if lacking := lacking_rights(self._brokers, topics, [Operation.READ, Operation.WRITE]):
+            raise NotAuthorized(Code.TOPIC_AUTHORIZATION_FAILED, min(lacking.values()))
+        self._prepared.add(topics)
+
+    def _create(self, topic: str, *, partitions: int) -> None:
+        brokers = self._brokers
+
+        def require_topic() -> None:
+            if not brokers.leaders([topic]):
+                raise Unreachable(f"the brokers do not know the new topic {topic} yet")
+
+        if not brokers.leaders([topic]):
+            if error := create_if_missing(brokers, topic, partitions=partitions, configs=CONFIGS):
+                raise error
+            logger.info("created the topic %s, for jobs for later", topic)
+            brokers.retry(require_topic)
+
+    def write(self, topics: LaterTopics, jobs: Iterable[WaitingJob]) -> Iterator[list[int]]:
+        """Write the jobs, and yield their indexes after each batch that is stored."""
+        self.prepare(topics)
+        now_ms = wall_ms()
+        records = []
+        places = []
+        for index, job in enumerate(jobs):
+            records.append(job.stored(now_ms=now_ms))
+            if self._queue.is_early(job.due_ms, now_ms=now_ms):
+                key = TopicPartition(topics.waiting, partition_for(job.due_ms - now_ms))
+            else:
+                key = TopicPartition(topics.due, 0)
+            places.append((key, index))
+        for key, indexes in sorted(grouped(places).items()):
+            client = self._clients.setdefault(key, PartitionClient(self._brokers, key))
+            for batch in _batches(records, indexes):
+                client.write([records[index] for index in batch], Compression.NONE)
+                yield batch
+
+
+def size_of(record: Record | Consumed) -> int:
+    size_bytes = len(record.key or b"") + len(record.value or b"")
+    for name, value in record.headers:
+        size_bytes += len(name) + len(value or b"")
+    return size_bytes
+
+
+def _batches(records: list[Record], indexes: Iterable[int]) -> Iterator[list[int]]:
+    batch: list[int] = []
+    batch_bytes = 0
+    for index in indexes:
+        size_bytes = size_of(records[index])
+        if batch and batch_bytes + size_bytes > BATCH_BYTES_MAX:
+            yield batch
+            batch = []
+            batch_bytes = 0
+        batch.append(index)
+        batch_bytes += size_bytes
+    yield batch
