@@ -54,7 +54,7 @@ from raftlog.errors import (
     RecordsDamaged,
     StorageError,
 )
-from raftlog.ids import Offset
+from raftlog.ids import Offset, is_waiting_topic
 from raftlog.protocol.batches import parse_header
 from raftlog.protocol.work_report import EXCEPTION_CHARS_MAX, Raised, TopicWork
 
@@ -514,6 +514,8 @@ class SharePartitionLeader:
             self._moved_ms = now_ms
 
     def _note_ended(self, ended: Acknowledged, *, now_ms: int) -> None:
+        if is_waiting_topic(self.partition.name.topic):
+            return  # A job for later has only moved, which says nothing about the handlers.
         counts = self.counts
         # A handler that hangs fails at its time limit. That must not excuse the next one.
         if ended.kind is Acknowledgement.ACCEPT:
