@@ -122,7 +122,7 @@ def work(
 
         if isinstance(setup, OrderedGroup):
             return OrderedWorker(setup, queue, handlers, is_done=is_done)
-        return Worker(setup.session(), queue, handlers, is_done=is_done)
+        return Worker(setup.session(), queue, handlers, is_done=is_done, may_wait=not until_empty)
 
     with closing(handlers), Interrupts(is_impatient=True) as signals:
 
