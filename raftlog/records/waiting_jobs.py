@@ -22,9 +22,11 @@ from raftlog.protocol.batches import Record
 from .fetching.single_fetch import read_windows
 from .text.lines import Consumed
 
-WAITS_MS: Final = tuple(400 * 3**number for number in range(14))  # The longest is about a week.
+# The longest is about a week.
+WAITS_MS: Final[tuple[int, ...]] = tuple(400 * 3**number for number in range(14))
 SKEW_MS_MAX: Final = 1000
-# The last header of a stored job: `1 DUE_MS ATTEMPTS TIMESTAMP_MS PARTITION OFFSET TOPIC`.
+# The last header of a stored job:
+# `1 WRITTEN_MS DUE_MS ATTEMPTS TIMESTAMP_MS PARTITION OFFSET TOPIC`.
 WAITING_HEADER: Final = "__raftlog.waiting"
 
 
@@ -34,6 +36,7 @@ class WaitingJob(NamedTuple):
     record: Consumed
     due_ms: int = 0
     attempts: int = 0
+    written_ms: int = 0  # The timestamp of the stored record may come from another clock.
 
     @classmethod
     def parse(cls, stored: Consumed) -> WaitingJob:
@@ -42,15 +45,16 @@ class WaitingJob(NamedTuple):
             *headers, (_, text) = stored.headers
             with suppress(ValueError):
                 _version, *numbers, topic = (text or b"").decode().split()
-                due_ms, attempts, time_ms, partition, offset = map(int, numbers)
+                written_ms, due_ms, attempts, time_ms, partition, offset = map(int, numbers)
                 job = Consumed(topic, partition, offset, time_ms, stored.key, stored.value, headers)
-                return cls(job, due_ms, attempts)
+                return cls(job, due_ms, attempts, written_ms)
         return cls(stored)
 
     def stored(self, *, now_ms: int) -> Record:
         job = self.record
         time_ms = -1 if job.timestamp_ms is None else job.timestamp_ms
-        text = f"1 {self.due_ms} {self.attempts} {time_ms} {job.partition} {job.offset} {job.topic}"
+        origin = f"{time_ms} {job.partition} {job.offset} {job.topic}"
+        text = f"1 {now_ms} {self.due_ms} {self.attempts} {origin}"
         headers = (*job.headers, (WAITING_HEADER, text.encode()))
         return Record(0, now_ms, job.key, job.value, headers)
 
@@ -62,11 +66,11 @@ def partition_for(left_ms: int) -> int:
 
 def wait_end_ms(stored: Consumed, *, now_ms: int) -> int:
     """Return when a record of a waiting topic has to move on."""
-    written_ms = stored.timestamp_ms or 0
-    if written_ms > now_ms + SKEW_MS_MAX:
+    job = WaitingJob.parse(stored)
+    if job.written_ms > now_ms + SKEW_MS_MAX:
         return now_ms  # Its writer's clock is ahead, so it would hold up the jobs behind it.
     wait_ms = WAITS_MS[min(stored.partition, len(WAITS_MS) - 1)]
-    return min(written_ms + wait_ms, WaitingJob.parse(stored).due_ms)
+    return min(job.written_ms + wait_ms, job.due_ms)
 
 
 class Unfinished(NamedTuple):

@@ -74,7 +74,7 @@ class FetchedJobs:
     def _job(self, source: str, record: Consumed, deliveries: int) -> QueueJob:
         job = QueueJob(record, deliveries, source=source)
         if source in self._due_topics:
-            job.record, job.due_ms, job.earlier_attempts = WaitingJob.parse(record)
+            job.record, job.due_ms, job.earlier_attempts, _ = WaitingJob.parse(record)
             job.attempt += job.earlier_attempts
         try:
             job.due_ms = job.due_ms or due_ms_in(record.headers) or 0

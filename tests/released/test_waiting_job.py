@@ -14,9 +14,9 @@ WRITTEN_MS = 1_700_000_000_000
 def test_the_job_and_its_wait():
     lines = (line.split(b"\t") for line in SAMPLE.read_bytes().splitlines())
     headers = [(name.decode(), value) for name, value in lines]
-    stored = Consumed("retry.billing.__waiting.jobs", 4, 0, WRITTEN_MS, b"k", b"v", headers)
+    stored = Consumed("retry.billing.__waiting.jobs", 4, 0, 5, b"k", b"v", headers)
     job = Consumed("jobs", 3, 17, 1_699_999_000_000, b"k", b"v", headers[:1])
-    assert WaitingJob.parse(stored) == WaitingJob(job, WRITTEN_MS + 60_000, attempts=2)
+    assert WaitingJob.parse(stored) == WaitingJob(job, WRITTEN_MS + 60_000, 2, WRITTEN_MS)
     assert due_ms_in(job.headers) == WRITTEN_MS
     assert wait_end_ms(stored, now_ms=WRITTEN_MS) == WRITTEN_MS + 32_400
     assert names.waiting_topic("billing", "jobs") == stored.topic

@@ -62,7 +62,7 @@ class Mover:
 
     def step(self) -> bool:
         """Move some jobs. Return True if more may be ready at once. Raises ClientError."""
-        if monotonic_s() - self._refreshed_s > REFRESH_S:
+        if not self._starts or monotonic_s() - self._refreshed_s > REFRESH_S:
             self._refreshed_s = monotonic_s()
             self._wait_ends_ms.clear()
         elif not self._ready_counts(count_max=1):

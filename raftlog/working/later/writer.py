@@ -18,7 +18,6 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.acls import Operation
 from raftlog.protocol.batches import Compression, Record
 from raftlog.records.dead_letters.retrying import BATCH_BYTES_MAX, TOPIC_CONFIGS
-from raftlog.records.record import TIMESTAMP_MS_MAX
 from raftlog.records.text.lines import Consumed
 from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for
 from raftlog.system.clocks import wall_ms
@@ -30,9 +29,7 @@ from ..group_setup import START, LaterTopics, Queue
 CONFIGS: Final = {
     **TOPIC_CONFIGS,
     **KEEP_LETTERS,  # Retention can't know what is finished, so the mover deletes records.
-    "message.timestamp.type": "CreateTime",  # Waits must not depend on the brokers' clocks.
-    "message.timestamp.after.max.ms": str(TIMESTAMP_MS_MAX),
-    "message.timestamp.before.max.ms": str(TIMESTAMP_MS_MAX),
+    "message.timestamp.type": "LogAppendTime",  # So no write is refused for a worker's clock.
     "segment.ms": str(24 * 3600 * 1000),  # Only whole segments free their space.
 }
 

@@ -297,6 +297,7 @@ def test_the_work_queue(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> No
         if language == "sh":
             assert run([*shlex.split(command)[1:], "--timeout", str(WAIT_S)]) == 0
     run_example(guide, "admin = ", cluster, names)
+    run_example(guide, "not_before", cluster, names)
     names["admin"].close()
     run_example(guide, "threads=8", cluster, names)
     run_example(guide, "test_billing", cluster, names)
