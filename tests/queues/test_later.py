@@ -15,7 +15,7 @@ import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Record, Refused, Retry
 from raftlog.doctor import queues
 from raftlog.records.text.lines import Consumed
-from raftlog.records.waiting_jobs import WaitingJob, partition_for, wait_end_ms
+from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for, wait_end_ms
 from raftlog.testing import Cluster
 from raftlog.working.delays import SKIP_VARIABLE
 from raftlog.working.later import mover
@@ -58,6 +58,23 @@ def test_a_job_keeps_its_time_and_its_origin(cluster: Cluster, admin: Admin) -> 
     admin.delete_topics("retry.life.__waiting.life")
     admin.delete_group("life")
     assert "retry.life.__due.life" not in cluster.newest_image().topics
+
+
+def test_jobs_wait_on_a_broker_that_has_no_other_jobs() -> None:
+    with Cluster(3) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        admin.create_topic("far", assignment=[[1]])
+        admin.create_topic("retry.far.__due.far", assignment=[[1]])
+        admin.create_topic("retry.far.__waiting.far", assignment=[[2]] * len(WAITS_MS))
+        attempts = []
+
+        def handle(job: Any) -> None:
+            attempts.append(job.attempt)
+            if job.attempt == 1:
+                raise Retry(after_s=1)
+
+        admin.produce("far", ["a"])
+        drain(cluster, "far", handle)
+    assert attempts == [1, 2]
 
 
 def test_a_busy_worker_stores_more_jobs_than_it_can_lock(cluster: Cluster, admin: Admin) -> None:

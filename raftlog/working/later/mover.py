@@ -31,6 +31,10 @@ from .writer import Writer
 
 JOBS_MAX: Final = 1000  # In one move.
 LOOK_BYTES: Final = 256 * 1024
+# A leader drops the state of a group that has no session with it, so a fetch must outlast loading
+# it. The wait doubles while fetches bring nothing.
+FETCH_WAIT_MS_MIN: Final = 100
+FETCH_WAIT_MS_MAX: Final = 1600
 REFRESH_S: Final = 10.0  # After this, the mover notices a truncated or recreated partition.
 TRIM_S: Final = 3600.0
 # Finished records stay until they are this old, because a mirror stops if it misses any.
@@ -57,6 +61,7 @@ class Mover:
         self._ids = {"group_id": queue.group, "member_id": new_member_id()}
         self._starts: dict[TopicPartition, int] = {}
         self._wait_ends_ms: dict[TopicPartition, int] = {}  # For the first job of each partition.
+        self._fetch_waits_ms: dict[TopicPartition, int] = {}
         self._refreshed_s = -math.inf
         self._trimmed_s = -math.inf
 
@@ -77,6 +82,11 @@ class Mover:
         }
         self._starts = {key: each.start for key, each in left.items()}
         counts |= self._ready_counts(count_max=JOBS_MAX)
+        self._fetch_waits_ms = {
+            key: wait_ms
+            for key, wait_ms in self._fetch_waits_ms.items()
+            if key in left and left[key].job_count
+        }
         were_ready = [self._move(key, count) for key, count in sorted(counts.items())]
         if monotonic_s() - self._trimmed_s > TRIM_S:
             self._trim()
@@ -113,9 +123,10 @@ class Mover:
         (partition,) = (each for each in topic.partitions if each.partition_index == key.partition)
         check(partition.error_code, about=key)
         place = topic.topic_id, key.partition
+        wait_ms = self._fetch_waits_ms.pop(key, FETCH_WAIT_MS_MIN)
         opening = {
             "share_session_epoch": 0,
-            "max_wait": 0,
+            "max_wait": wait_ms,
             "min_bytes": 1,
             "max_bytes": PARTITION_BYTES_MAX,
             "max_records": count,
@@ -136,6 +147,8 @@ class Mover:
             acquired = Acquired(key, bytes(items[0].records or b""), ranges)
             were_ready = self._write(acquired)
             closing["topics"] = by_topic({place: acquired.acknowledgements(ACCEPTED)})
+        else:
+            self._fetch_waits_ms[key] = min(2 * wait_ms, FETCH_WAIT_MS_MAX)
         self._ask(partition.leader_id, ApiKey.SHARE_ACKNOWLEDGE, closing)
         return were_ready
 
