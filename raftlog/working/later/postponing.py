@@ -155,7 +155,8 @@ class Postponing:
         if is_retriable(error, RETRIED_CODES) or isinstance(error, NotFound):
             logger.debug("jobs for later wait for the cluster: %s", error)
             return not self._closing.wait(LOOK_S)
-        if not isinstance(error, Refused):  # Such as a broker that has just left.
+        # A broker may just have left. Kafka also has no code for a partition that is not prepared.
+        if not isinstance(error, Refused) or error.code == Code.UNKNOWN_SERVER_ERROR:
             if str(error) != self._warning:
                 logger.warning("jobs for later are held up, still trying: %s", error)
             self._warning = str(error)
