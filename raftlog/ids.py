@@ -169,6 +169,7 @@ def parse_uuid(text: str) -> uuid.UUID:
     return uuid.UUID(bytes=raw)
 
 
+RETRY_TOPIC_PREFIX: Final = "retry."
 # These follow `retry.GROUP.` in the topics of a queue's jobs for later.
 WAITING_MARK: Final = "__waiting."
 DUE_MARK: Final = "__due."
@@ -176,4 +177,4 @@ DUE_MARK: Final = "__due."
 
 def is_waiting_topic(topic: str) -> bool:
     """True for `retry.GROUP.__waiting.TOPIC`, whose jobs are not due yet, and so are not lag."""
-    return topic.startswith("retry.") and topic.split(".", 2)[-1].startswith(WAITING_MARK)
+    return topic.startswith(RETRY_TOPIC_PREFIX) and topic.split(".", 2)[-1].startswith(WAITING_MARK)

@@ -6,7 +6,7 @@ import re
 import zlib
 from typing import Final
 
-from raftlog.ids import DUE_MARK, WAITING_MARK
+from raftlog.ids import DUE_MARK, RETRY_TOPIC_PREFIX, WAITING_MARK
 
 GROUP_CHARACTERS_MAX: Final = 100
 
@@ -14,7 +14,7 @@ GROUP_CHARACTERS_MAX: Final = 100
 def retry_prefix(group: str) -> str:
     """Return how the retry topics of a group begin, and those of no other group."""
     legal = re.sub(r"[^A-Za-z0-9_-]", "-", group)
-    return f"retry.{unique_name(group, legal, GROUP_CHARACTERS_MAX)}."
+    return f"{RETRY_TOPIC_PREFIX}{unique_name(group, legal, GROUP_CHARACTERS_MAX)}."
 
 
 def unique_name(name: str, legal: str, length_max: int) -> str:

@@ -16,7 +16,7 @@ from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import bootstrap_records
 from raftlog.core.metadata.records import RESOURCE_BROKER
 from raftlog.core.security import scram
-from raftlog.ids import SCHEMAS_TOPIC
+from raftlog.ids import RETRY_TOPIC_PREFIX, SCHEMAS_TOPIC
 from raftlog.protocol.acls import WILDCARD, Operation, PatternType, Permission, ResourceType
 from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
 from raftlog.storage.disk.files import OsFiles
@@ -73,13 +73,19 @@ def user_records(users: Iterable[FirstUser]) -> list[r.MetadataRecord]:
         if user.is_program
         for resource_type, operation in PROGRAM_PERMISSIONS
     )
+    # The topics of jobs for later have no retention, so workers delete the finished jobs.
+    deletions = (
+        _acl(user.name, ResourceType.TOPIC, Operation.DELETE, RETRY_TOPIC_PREFIX, is_prefix=True)
+        for user in users
+        if user.is_program
+    )
     # A program that writes to this topic could delete all schemas, whatever the registry allows.
     denials = (
         _acl(user.name, ResourceType.TOPIC, Operation.WRITE, SCHEMAS_TOPIC, Permission.DENY)
         for user in users
         if user.is_program
     )
-    return [*map(_credential, users), *acls, *denials]
+    return [*map(_credential, users), *acls, *deletions, *denials]
 
 
 def _credential(user: FirstUser) -> r.MetadataRecord:
@@ -97,12 +103,14 @@ def _acl(
     operation: Operation,
     name: str = WILDCARD,
     permission: Permission = Permission.ALLOW,
+    *,
+    is_prefix: bool = False,
 ) -> r.MetadataRecord:
     return r.AccessControlEntryRecord(
         id=uuid.uuid4(),
         resource_type=resource_type,
         resource_name=name,
-        pattern_type=PatternType.LITERAL,
+        pattern_type=PatternType.PREFIXED if is_prefix else PatternType.LITERAL,
         principal=f"User:{user}",
         host=WILDCARD,
         operation=operation,

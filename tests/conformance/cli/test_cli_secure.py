@@ -287,6 +287,9 @@ def test_a_secure_cluster(tmp_path: Path) -> None:
             with working(ready["bootstrap_servers"], "orders", jobs.append, client_config=settings):
                 eventually(lambda: jobs)
             assert library.describe_configs("topic", "orders"), "queries and mirrors need these"
+            library.create_topic("retry.g.__due.t", partitions=1)
+            library.delete_records("retry.g.__due.t", before_offset=0)
+            library.delete_topics("retry.g.__due.t")
         cli(security / "admin.conf", "users", "set", "anna", "--out", str(anna))
         assert "orders" not in cli(anna, "topics", "list"), "a new user has no rights"
         as_process(admin, "users", "set", "x²😀", stdin="ﬁ 😀\n")
