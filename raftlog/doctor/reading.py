@@ -389,6 +389,11 @@ def _still_since_ms(
     readings = [one for one in facts.readings or () if one.group == group]
     if not readings:  # It may crash before its first commit.
         return math.inf if _has_nothing_to_read(brokers, group) else 0
+    for queue in facts.queues or ():
+        if queue.group == group:
+            # Ordered workers have named the record that these partitions wait for.
+            held = {*queue.holdups, *queue.due_records}
+            readings = [one for one in readings if one.partition not in held]
     ends = {one.partition: one.end for one in readings if one.lag > 0}
     fresh = first_since(brokers, dict.fromkeys(ends, now_ms - REBALANCING_MS_MIN), ends)
     since_ms = math.inf

@@ -19,7 +19,8 @@ from raftlog.admin.queries.groups import commits_of, describe_group
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotAuthorized
+from raftlog.client.wire import check
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Compression, Record
 from raftlog.records.dead_letters.names import skip_topic
@@ -46,6 +47,9 @@ class Skip(msgspec.Struct, frozen=True):
 
 def request_skip(brokers: Brokers, group: str, key: TopicPartition, offset: int) -> None:
     """Raises ClientError, also unless exactly this record holds up its partition."""
+    # A broker silently leaves out the commits of a topic that the user may not describe.
+    (found,) = brokers.metadata([key.topic]).topics
+    check(found.error_code, about=f"topic {key.topic}")
     commit = commits_of(brokers, group).get(key)
     if commit is None or (holdup := Holdup.parse(commit.metadata)) is None:
         raise ClientError(f"no ordered worker of group {group} has read {key}")
@@ -73,11 +77,18 @@ def wait_until_passed(brokers: Brokers, group: str, key: TopicPartition, offset:
     """Return False if the group has no worker, or after the timeout. Raises ClientError."""
     deadline_s = monotonic_s() + brokers.timeout_s
     while (commit := commits_of(brokers, group).get(key)) is None or commit.offset <= offset:
-        described = describe_group(brokers, group)
-        if described is None or not described.members or monotonic_s() > deadline_s:
+        if not _may_have_workers(brokers, group) or monotonic_s() > deadline_s:
             return False
         time.sleep(WAIT_PAUSE_S)
     return True
+
+
+def _may_have_workers(brokers: Brokers, group: str) -> bool:
+    try:
+        described = describe_group(brokers, group)
+    except NotAuthorized:  # A member also reads a topic that this user must not see.
+        return True
+    return described is not None and bool(described.members)
 
 
 def requested_skips(brokers: Brokers, group: str) -> set[Skip]:

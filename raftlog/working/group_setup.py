@@ -108,6 +108,13 @@ class Queue:
     def is_early(self, due_ms: int, *, now_ms: int) -> bool:
         return due_ms > now_ms and not self.is_skipping
 
+    def is_far_off(self, due_ms: int) -> bool:
+        """True if `until_empty` leaves an ordered partition that waits for this time.
+
+        The minute counts from now, so that a short `Retry` late in a run leaves no backlog.
+        """
+        return self.is_early(due_ms, now_ms=wall_ms() + AWAITED_MS)
+
     def delay_s(self, attempt: int) -> float:
         """Return how long the worker itself must delay the release of a failed job."""
         return 0 if self.has_backoff else min(FIRST_WAIT_MS << attempt - 1, WAIT_MS_MAX) / 1000
@@ -166,7 +173,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
     def _has_finished(self, queue: Queue) -> bool:
         topics = [*queue.topics, *queue.retry_topics, *queue.due_topics]
         partitions = list(self._brokers.leaders(topics))
-        positions = self._positions(queue.group)
+        positions = self._positions(queue)
         for key, (start, end) in bounds_of(self._brokers, partitions, is_committed=True).items():
             position = positions.get(key, ShareOffset(start, lag=None))
             # Kafka's position can be a finished job, so the lag counts too.
@@ -175,8 +182,8 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 return False
         return True
 
-    def _positions(self, group: str) -> Mapping[TopicPartition, ShareOffset]:
-        return share_offsets(self._brokers, [group])[group]
+    def _positions(self, queue: Queue) -> Mapping[TopicPartition, ShareOffset]:
+        return share_offsets(self._brokers, [queue.group])[queue.group]
 
     def _refuse_other_type(self, group: str, *types: str) -> None:
         """Also refuse a job's group. A broker refuses a type only after the group was set up."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from mirror_helpers import Pair, create, delete_records, send, transact, transactional
 
-from raftlog.admin.queries.groups import commit_offsets, committed_offsets
+from raftlog.admin.queries.groups import commit_offsets, commits_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
@@ -106,4 +106,5 @@ def test_two_underscores_need_a_pattern_with_two(pair: Pair, topic: str) -> None
     pair.assert_same(name)
     assert "not checked" not in outcome_of("doctor", "-b", pair.target)[1]
     with Brokers(Session(pair.target, timeout_s=WAIT_S)) as brokers:
-        assert committed_offsets(brokers, "") == {TopicPartition(name, 0): 1}
+        offsets = {key: each.offset for key, each in commits_of(brokers, "").items()}
+        assert offsets == {TopicPartition(name, 0): 1}

@@ -13,6 +13,7 @@ import pytest
 
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Record, Refused, Retry
+from raftlog.console.pages.readers import find_readers
 from raftlog.doctor import queues
 from raftlog.records.text.lines import Consumed
 from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for, wait_end_ms
@@ -51,6 +52,8 @@ def drain(cluster: Cluster, name: str, handler: Any = None) -> list[bytes]:
 
 def test_a_job_keeps_its_time_and_its_origin(cluster: Cluster, admin: Admin) -> None:
     check_jobs_for_later(cluster.bootstrap_servers, admin, "life")
+    (reader,) = find_readers(admin._brokers, "retry.life.__waiting.life")
+    assert (reader.group.name, reader.lag) == ("life", 0)
     assert cluster.lag("life") == 0
     assert not [each for each in admin.diagnose() if "life" in each.text]
     with pytest.raises(Refused, match=r"50 jobs for later.*topics delete retry.life.__due.life"):

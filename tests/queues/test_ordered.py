@@ -26,11 +26,14 @@ from raftlog.admin.queries.groups import commit_offsets, commits_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized
 from raftlog.client.session import Session
+from raftlog.codes import Code
 from raftlog.console.map.boxes import boxes_of
 from raftlog.console.map.survey import survey
+from raftlog.doctor import reading
 from raftlog.doctor.checks import queues as queue_checks
 from raftlog.doctor.checks.clients import check_lag
 from raftlog.doctor.facts import Facts, Queue, Reading
+from raftlog.doctor.gathering import gather
 from raftlog.ids import TopicPartition
 from raftlog.pipeline import holdups
 from raftlog.pipeline.holdups import Holdup, Presence
@@ -588,6 +591,84 @@ def test_a_stopping_worker_keeps_only_its_running_partition(
         release.set()
         service.wait_for("xyab")
     old.join(WAIT_S)
+
+
+def test_until_empty_leaves_a_far_record_and_a_later_run_can_skip_it(service: Service) -> None:
+    def handle(record: Any) -> None:
+        if record.attempt == 1 and record.value in b"ax":
+            raise Retry(after_s=3600 if record.value == b"a" else 0.3)
+        service.note(record)
+
+    service.send("ab", "xy")
+    service.drain(handle)
+    assert service.seen == ["x", "y"]
+    service.run(f"raftlog groups skip-record {service.name} -t {service.name} -p 0 --offset 0")
+    service.drain(handle)
+    assert service.seen == ["x", "y", "b"]
+
+
+@pytest.mark.parametrize("error", [Retry(after_s=3600), KeyError()], ids=["waits", "fails"])
+def test_rebalances_are_not_blamed_for_a_held_partition(
+    service: Service, monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    def handle(record: Any) -> None:
+        raise error
+
+    monkeypatch.setattr(reading, "REBALANCES_MIN", 1)
+    monkeypatch.setattr(reading, "REBALANCING_MS_MIN", 0)
+    service.send("a")
+    with service.running(handle):
+        eventually(lambda: service.state()[1].is_held)
+    with service.running(handle):
+        eventually(lambda: service.state()[1].presence == Presence.WORKING)
+        facts = gather(Session(service.servers, timeout_s=WAIT_S))
+    assert facts.rebalances is not None
+    assert facts.rebalances[service.name] == []
+
+
+def test_skipping_needs_no_right_to_the_other_topics_of_a_group(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def handle(record: Any) -> None:
+        raise KeyError
+
+    def hide(*_: object) -> None:
+        raise NotAuthorized(Code.TOPIC_AUTHORIZATION_FAILED, "hidden")
+
+    monkeypatch.setattr("raftlog.pipeline.skips.describe_group", hide)
+    command = f"raftlog groups skip-record {service.name} -p 0 --offset 0 -t"
+    service.send("a")
+    with service.running(handle):
+        eventually(lambda: service.state()[1].is_held)
+        assert "topic other" in service.run(f"{command} other", status=1)[1]
+        assert "has passed" in service.run(f"{command} {service.name}")[0]
+
+
+def test_retry_does_not_lengthen_the_pause_after_a_failure(
+    service: Service, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def handle(record: Any) -> None:
+        if record.attempt < 4:
+            raise KeyError if record.attempt == 3 else Retry(after_s=0)
+
+    monkeypatch.setattr(partition, "FIRST_PAUSE_S", 0.01)
+    service.send("a")
+    service.drain(handle)
+    assert "Trying again in 0.01 s" in caplog.text
+
+
+def test_an_endless_retry_does_not_hang_a_test(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def handle(record: Any) -> None:
+        service.note(record)
+        raise Retry(after_s=3600)
+
+    service.send("a")
+    monkeypatch.setenv(SKIP_VARIABLE, service.admin._brokers.cluster_id)
+    monkeypatch.setattr(worker, "SKIPPED_WAITS_MAX", 3)
+    service.drain(handle)
+    assert service.seen == ["a"] * 3
 
 
 @pytest.mark.parametrize("cause", ["not_before", "retry"])

@@ -305,11 +305,6 @@ def parse_assignment(data: bytes) -> tuple[TopicPartition, ...]:
         return ()
 
 
-def committed_offsets(brokers: Brokers, name: str) -> dict[TopicPartition, int]:
-    """Return all committed offsets of a group. Raises ClientError."""
-    return _offsets(_fetched(brokers, name))
-
-
 class Commit(NamedTuple):
     """A committed offset, and what its consumer has stored with it."""
 

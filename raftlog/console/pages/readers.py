@@ -13,6 +13,7 @@ from raftlog.admin.connected import connect
 from raftlog.admin.group_results import GroupDescription, GroupPartition
 from raftlog.admin.groups import GroupAdmin
 from raftlog.admin.queries.groups import SHARE, committed_by_group
+from raftlog.admin.retry_topics import is_later_topic
 from raftlog.client.brokers import Brokers
 from raftlog.doctor.group_progress import reader_of
 
@@ -97,6 +98,8 @@ def find_readers(brokers: Brokers, topic: str) -> list[Reader]:
         Reader(group, rows)
         for group in found.values()
         if (rows := [row for row in group.partitions if row.topic == topic])
+        # A waiting topic has no rows, but must not look unused.
+        or is_later_topic(group.name, topic)
     ]
 
 

@@ -8,12 +8,14 @@ from typing import Final
 
 from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
 from raftlog.admin.queries.configs import TOPIC, Resource, config_values
-from raftlog.admin.queries.groups import committed_offsets
+from raftlog.admin.queries.groups import commits_of
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.shares import ShareOffset
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
+from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline.skips import Skip, requested_skips
 from raftlog.protocol.batches import Compression, Record
 from raftlog.protocol.letter_headers import letter_headers
 from raftlog.records.dead_letters.names import default_dead_letter_topic
@@ -21,6 +23,7 @@ from raftlog.records.text.lines import Consumed
 from raftlog.system.clocks import wall_ns
 
 from .. import logger
+from ..delays import skips_waiting
 from ..group_setup import NO_LETTERS, START, GroupSetup, Queue
 from ..handlers import failure_of
 
@@ -55,7 +58,9 @@ class OrderedGroup(GroupSetup):
                 {START: "earliest"},
                 "a retry may create a share group",
             )
-        return Queue(group, topics, retry_topics)
+        return Queue(
+            group, topics, retry_topics, is_skipping=skips_waiting(self._brokers.cluster_id)
+        )
 
     def write_letter(self, group: str, job: Consumed, attempt: int, error: BaseException) -> None:
         headers = letter_headers(
@@ -108,6 +113,20 @@ class OrderedGroup(GroupSetup):
                         f"set that, or change the group's {TOPIC_NAME}"
                     )
 
-    def _positions(self, group: str) -> dict[TopicPartition, ShareOffset]:
-        offsets = committed_offsets(self._brokers, group)
-        return {key: ShareOffset(offset, lag=None) for key, offset in offsets.items()}
+    def _positions(self, queue: Queue) -> dict[TopicPartition, ShareOffset]:
+        """A partition has no lag while its next record is far off, unless that is to be skipped."""
+        positions = {}
+        far_off = {}
+        for key, commit in commits_of(self._brokers, queue.group).items():
+            positions[key] = ShareOffset(commit.offset, lag=None)
+            holdup = Holdup.parse(commit.metadata)
+            if holdup is not None and queue.is_far_off(holdup.due_ms):
+                far_off[key] = Skip(*key, commit.offset, holdup.hold_id)
+        requested: set[Skip] = set()
+        if far_off:
+            with suppress(NotAuthorized):
+                requested = requested_skips(self._brokers, queue.group)
+        for key, skip in far_off.items():
+            if skip not in requested:
+                positions[key] = ShareOffset(skip.offset, lag=0)
+        return positions

@@ -63,6 +63,8 @@ class Partition(Job):
         self.holdup = holdup or Holdup()
         self.hold_id = self.holdup.hold_id or wall_ms()
         self.has_fetched_end = False
+        # The record's runs up to its last `Retry`. They do not lengthen the pause after a failure.
+        self._earlier_attempts = self.holdup.failures if self.holdup.due_ms else 0
         # The next offset, and the leader epoch before it. Some other clients commit wrong epochs.
         self.position = stored.offset, NO_LEADER_EPOCH if holdup is None else stored.leader_epoch
         self.rejection: BaseException | None = None  # Set until the dead letter is written.
@@ -188,11 +190,13 @@ class Partition(Job):
     def move_to(self, offset: int, epoch: int = NO_LEADER_EPOCH) -> None:
         self.holdup = Holdup()
         self.failure = NO_FAILURE
+        self._earlier_attempts = 0
         self.position = offset, epoch
 
     def hold_up(self, problem: str) -> float:
         """Count a failure, and return the pause before the next attempt."""
-        pause_s = min(FIRST_PAUSE_S * (1 << min(self.holdup.failures, 16)), PAUSE_S_MAX)
+        failures = self.holdup.failures - self._earlier_attempts
+        pause_s = min(FIRST_PAUSE_S * (1 << min(failures, 16)), PAUSE_S_MAX)
         if self._skips_waiting:
             pause_s = SKIPPED_PAUSE_S
         self.holdup = Holdup(self.holdup.failures + 1, problem)
@@ -204,6 +208,7 @@ class Partition(Job):
         # Both numbers are rounded up, so that the record is never early.
         due_ms = wall_ms() + 1 + math.ceil(after_s * 1000)
         self.holdup = Holdup(self.holdup.failures + 1, due_ms=due_ms)
+        self._earlier_attempts = self.holdup.failures
         self.delayed_until_s = monotonic_s() + SKIPPED_PAUSE_S
 
     def skip(self) -> None:

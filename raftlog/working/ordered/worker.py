@@ -39,10 +39,10 @@ from raftlog.system.clocks import monotonic_s
 
 from .. import logger
 from ..decoding import InvalidValue
-from ..delays import Retry, skips_waiting
+from ..delays import Retry
 from ..group_setup import Queue
 from ..handlers import GRACE_S_MIN, Handlers, Reject, failure_of
-from ..worker import TICK_S
+from ..worker import SKIPPED_WAITS_MAX, TICK_S
 from .group import RETRY_S, OrderedGroup
 from .member import Member, MustRejoin
 from .partition import Partition
@@ -101,6 +101,9 @@ class OrderedWorker:
     def _finish(self, *, is_on_purpose: bool) -> None:
         """Wait for the running records, commit, and leave the group."""
         logger.info("stopping after the running records")
+        for key, partition in self._partitions.items():
+            if self._is_empty and partition.holdup.due_ms:
+                logger.warning("leaving %s for a later run: its next record is not due", key)
         slow_from_s = monotonic_s() + SYNC_S  # A quick stop needs no second rebalance.
         while any(monotonic_s() < job.deadline_s + GRACE_S_MIN for job in self._handlers.running):
             if is_on_purpose and monotonic_s() > slow_from_s:
@@ -223,6 +226,9 @@ class OrderedWorker:
         )
 
     def _fail(self, partition: Partition, error: BaseException) -> None:
+        is_endless = self._queue.is_skipping and partition.attempt >= SKIPPED_WAITS_MAX
+        if isinstance(error, Retry) and is_endless:
+            error = Reject(f"it still raises Retry in attempt {partition.attempt} of a test")
         if isinstance(error, Retry):
             logger.info("job %s and its partition wait for %g s", partition, error.after_s)
             self._sync_due_s = 0.0  # Only the commit keeps the time through a crash.
@@ -269,7 +275,10 @@ class OrderedWorker:
                     self._check_position(partition)
             self._open_assigned()
             self._read_skips()
-            has_records = any(each.records for each in self._partitions.values())
+            has_records = any(
+                each.records and not self._queue.is_far_off(each.holdup.due_ms)
+                for each in self._partitions.values()
+            )
             self._is_empty = not (has_records or self._handlers.running) and self._is_done()
             self._is_synced = True
         except ClientError as error:
@@ -334,7 +343,7 @@ class OrderedWorker:
                     topic_id,
                     commits.get(key, Commit(EARLIEST, "")),
                     is_retry=key.topic in self._queue.retry_topics,
-                    skips_waiting=skips_waiting(self._brokers.cluster_id),
+                    skips_waiting=self._queue.is_skipping,
                     should_stop=self._should_stop,
                 )
                 self._skips_due_s = 0.0
