@@ -18,11 +18,12 @@ CALLBACKS: Final = ("OnError", "OnProgress", "Callable")
 INTEGER_BITS_MAX: Final = 10_000  # Python refuses to print much larger numbers, even in an error.
 
 
-def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
+def with_checks(method: Callable[..., Any], prepare: Callable[[Any], None]) -> Callable[..., Any]:
     """Wrap a method so that it raises InvalidArgument for an invalid flag or callback.
 
     A flag must be a bool, because `unclean="false"` would otherwise count as true. A callback must
     be callable, because it would otherwise fail only after the change is made.
+    Each call first passes its `self` to `prepare`.
     """
     flags = {name for name, annotation in method.__annotations__.items() if annotation == "bool"}
     callbacks = {
@@ -33,6 +34,7 @@ def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(method)
     def call(*args: Any, **keywords: Any) -> Any:
+        prepare(args[0])
         if not keywords:
             return method(*map(plain_integer, args))
         for name, value in keywords.items():

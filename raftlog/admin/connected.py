@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from types import FunctionType
@@ -10,7 +11,12 @@ from typing import Final, Self, TypeVar
 from weakref import WeakValueDictionary
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.default_cluster import cluster_of_call, servers_of_test
+from raftlog.client.default_cluster import (
+    cluster_of_call,
+    default_kit_servers,
+    kit_servers,
+    servers_of_test,
+)
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import INLINE, TIMEOUT_S_DEFAULT, Session, parse_servers
 
@@ -22,11 +28,23 @@ TIMEOUT_S_MAX: Final = 1_000_000  # Requests have it in milliseconds, in 32 bits
 _default_clients: Final[WeakValueDictionary[int, Connected]] = WeakValueDictionary()
 
 
+class _Default:
+    """The cluster that a client without an address has found, and a test's replacement for it."""
+
+    def __init__(self, session: Session, *, has_config: bool) -> None:
+        self.session = session
+        self.has_config = has_config  # True if the client has the argument `client_config`.
+        self.replacement: str | None = None
+        self.lock = threading.RLock()
+
+
 class Connected:
     """Connects when a method first needs it, and keeps its connections until `close`.
 
     Threads may share it. Each connection carries one request at a time.
     """
+
+    _default: _Default | None = None
 
     def __init__(
         self,
@@ -56,6 +74,7 @@ class Connected:
                 "client_config must be the path of a file or a mapping, "
                 f"not {type(client_config).__name__}"
             )
+        has_config = client_config is not None
         try:
             servers, client_config = cluster_of_call(bootstrap_servers, client_config)
         except ClientError as error:
@@ -76,7 +95,7 @@ class Connected:
             raise InvalidArgument(str(error)) from None
         self._use(session)
         if bootstrap_servers is None:
-            self._first_session = session
+            self._default = _Default(session, has_config=has_config)
             _default_clients[id(self)] = self
 
     def __init_subclass__(cls) -> None:
@@ -87,7 +106,7 @@ class Connected:
                 and not name.startswith("_")
                 and cls.__module__.startswith("raftlog.")
             ):
-                setattr(cls, name, with_checks(member))
+                setattr(cls, name, with_checks(member, _follow_test))
 
     def _use(self, session: Session, brokers: Brokers | None = None) -> None:
         self._session = session
@@ -113,15 +132,33 @@ class Connected:
 
 def redirect_default_clients() -> None:
     """Move each client without an address to the running test's cluster, or back after the test."""
-    servers = servers_of_test()
     for reference in _default_clients.valuerefs():
-        if (client := reference()) is None:
-            continue
-        session = client._first_session
+        if (client := reference()) is not None:
+            _follow_test(client)
+
+
+def _follow_test(client: Connected) -> None:
+    """Move a client without an address to the cluster that a test has made the default, or back."""
+    default = client._default
+    if default is None or not (kit_servers or default.replacement):
+        return
+    with default.lock:
+        session = default.session
+        servers = servers_of_test()
+        # A user's own fixture only sets the variables. A test may also use two clusters that way.
+        if not (servers or default.has_config or session.bootstrap_servers in kit_servers):
+            servers = default_kit_servers()
+        if servers == session.bootstrap_servers:
+            servers = None
+        if servers == default.replacement:
+            return
+        default.replacement = servers  # Set it first, because `close` calls this function.
         if servers is not None:
             session = Session(servers, timeout_s=session.timeout_s, config_argument=INLINE)
-        client.close()
-        client._use(session)
+        try:
+            client.close()
+        finally:
+            client._use(session)
 
 
 def _servers_of(given: str | Iterable[str]) -> str:

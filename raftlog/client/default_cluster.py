@@ -14,10 +14,19 @@ BOOTSTRAP_VARIABLE: Final = "KAFKA_BOOTSTRAP_SERVERS"
 # The fixture `raftlog_default_cluster` sets this. As a variable, it also reaches child processes.
 TEST_SERVERS_VARIABLE: Final = "TEST_SERVERS_OF_RAFTLOG"
 
+# The `bootstrap_servers` of each test cluster that runs in this process.
+kit_servers: Final[set[str]] = set()
+
 
 def servers_of_test() -> str | None:
     """Return the address with which a running test replaces each default cluster."""
     return os.environ.get(TEST_SERVERS_VARIABLE) or None
+
+
+def default_kit_servers() -> str | None:
+    """Return the address that the variables name, if it is a test cluster of this process."""
+    servers = os.environ.get(BOOTSTRAP_VARIABLE)
+    return servers if servers in kit_servers and not os.environ.get(CONFIG_VARIABLE) else None
 
 
 def choose_cluster(

@@ -16,6 +16,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, TypeVar, Unpack
 
+from raftlog.client.default_cluster import kit_servers
 from raftlog.client.topic_changes import TopicChanges
 from raftlog.config.types import text_of
 from raftlog.core.metadata.image import MetadataImage
@@ -217,6 +218,7 @@ class Cluster:
             self._thread = threads.new_thread(self._loop.run_forever, "raftlog-cluster")
             self._thread.start()
             running_clusters.append(self)
+            kit_servers.add(self.bootstrap_servers)
             self.call(self._starter.start(self.node_ids))
         except BaseException:
             self.close()
@@ -232,6 +234,7 @@ class Cluster:
         try:
             if self._thread.is_alive():
                 running_clusters.remove(self)
+                kit_servers.discard(self.bootstrap_servers)
                 with contextlib.suppress(Exception):
                     self._end_faults()
                 with silence(self._loop):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from typing import Any
 
@@ -55,6 +56,27 @@ def test_clients_without_an_address_follow_it(admins, raftlog_default_cluster, t
     raftlog.work("jobs", jobs.append, group="jobs", client_config=file, until_empty=True)
     assert [job.value for job in jobs] == [b"test"] * 5
     assert "127.0.0.1:1'" in repr(raftlog.Admin("127.0.0.1:1"))
+
+
+def test_an_existing_admin_follows_the_variable_to_a_test_cluster(raftlog_cluster, monkeypatch):
+    raftlog_cluster.create_topic("jobs")
+    with Cluster(1) as real:
+        real.create_topic("jobs")
+        monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", real.bootstrap_servers)
+        in_kit = raftlog.Admin(timeout_s=WAIT_S)
+        # With another spelling of its address, the cluster does not count as one of the kit.
+        monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", ",".join([real.bootstrap_servers] * 2))
+        configured = raftlog.Admin(client_config={}, timeout_s=WAIT_S)
+        with raftlog.Admin(timeout_s=WAIT_S) as admin, in_kit, configured:
+            admin.produce("jobs", ["real"])
+            with monkeypatch.context() as test:
+                test.setenv("KAFKA_BOOTSTRAP_SERVERS", raftlog_cluster.bootstrap_servers)
+                asyncio.run(admin.aproduce("jobs", ["test"]))
+                in_kit.produce("jobs", ["real"])
+                configured.produce("jobs", ["real"])
+            admin.produce("jobs", ["real"])
+        assert [record.value for record in real.records("jobs")] == [b"real"] * 4
+    assert [record.value for record in raftlog_cluster.records("jobs")] == [b"test"]
 
 
 @pytest.mark.parametrize("ordered", [False, True])
