@@ -32,7 +32,6 @@ from raftlog.ids import (
     CAPTURE_TOPIC_PREFIX,
     GAPS_TOPIC_PREFIX,
     JOB_TOPIC_PREFIX,
-    MIRROR_MARK,
     MIRROR_ORIGIN_CONFIG,
     MIRROR_POSITIONS_PREFIX,
     MIRROR_SOURCE_CONFIG,
@@ -99,8 +98,7 @@ def group_kind(name: str, group_type: str | None, commits: Iterable[Commit]) -> 
         return kind
     if is_throwaway(name):
         return "throwaway"
-    marks = {commit.metadata for commit in commits}
-    return "copy" if marks == {MIRROR_MARK} else "consumer"
+    return "copy" if commits and all(commit.has_mirror_mark for commit in commits) else "consumer"
 
 
 def _role_by_name(topic: str) -> Role:

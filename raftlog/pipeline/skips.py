@@ -86,6 +86,6 @@ def requested_skips(brokers: Brokers, group: str) -> set[Skip]:
     key = TopicPartition(skip_topic(group), 0)
     if key in brokers.leaders([key.topic]) and (offsets := PartitionClient(brokers, key).offsets()):
         for record in read_windows(brokers, {key: (offsets.start, offsets.stop)}):
-            with suppress(msgspec.DecodeError, UnicodeError):
+            with suppress(msgspec.DecodeError, RecursionError, UnicodeError):
                 skips.add(msgspec.json.decode(record.value or b"", type=Skip))
     return skips

@@ -23,6 +23,7 @@ from raftlog.system.clocks import monotonic_s
 
 from . import logger
 from .caller import Caller
+from .delays import Retry
 from .django_connections import close_connections, own_orm_thread, uses_django
 from .job_threads import JobThreads, LoopThread
 from .locks import Job
@@ -47,10 +48,12 @@ def failure_of(error: BaseException) -> Failure:
 
 
 def _unwrapped(error: BaseException) -> BaseException:
-    """Return the `Reject` that a task group has wrapped, unless the group has other errors too."""
-    while isinstance(error, BaseExceptionGroup) and error.split(Reject)[1] is None:
-        error = error.exceptions[0]
-    return error
+    """Return a task group's longest `Retry`, or else its `Reject`, unless it has other errors."""
+    if not isinstance(error, BaseExceptionGroup) or error.split((Reject, Retry))[1] is not None:
+        return error
+    errors = [_unwrapped(each) for each in error.exceptions]
+    retries = [each for each in errors if isinstance(each, Retry)]
+    return max(retries, key=lambda retry: retry.after_s) if retries else errors[0]
 
 
 @dataclass(slots=True, eq=False)

@@ -9,12 +9,14 @@ from mirror_helpers import Pair, create, send
 from test_failover import fail_over, impatient, open_transaction  # noqa: F401
 
 import raftlog
+from raftlog.admin.queries.groups import commit_offsets, commits_of
 from raftlog.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.ids import TopicPartition
 from raftlog.jobs.mirror import promotion
+from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.records.dead_letters.letters import OpenLetters, open_letters
 from raftlog.server.apis import share_groups
 from raftlog.testing import Cluster
@@ -129,6 +131,19 @@ def test_an_ordered_group_keeps_its_letters_and_its_position(pair: Pair, topic: 
     fail_over(pair, f"*{topic}")
     assert letter_count(pair.target, topic) == 1
     assert work(pair.target, topic, 1, ordered=True) == [2]
+
+
+def test_an_ordered_group_keeps_the_time_of_a_retry(pair: Pair, topic: str) -> None:
+    key = TopicPartition(topic, 0)
+    waiting = Holdup(1, presence=Presence.WORKING, hold_id=7, due_ms=4_102_444_800_000)
+    send(pair.source, topic, 2)
+    with brokers_of(pair.source) as source, brokers_of(pair.target) as target:
+        commit_offsets(source, topic, {key: 1}, str(waiting))
+        pair.copy(topic, "--groups")
+        assert commits_of(target, topic)[key].has_mirror_mark
+        fail_over(pair, topic)
+        promoted = commits_of(target, topic)[key]
+    assert Holdup.parse(promoted.metadata) == waiting._replace(presence=Presence.LEFT)
 
 
 @pytest.mark.usefixtures("impatient")

@@ -636,3 +636,16 @@ def test_a_record_with_a_malformed_time_is_a_letter(service: Service, cluster: C
     service.drain(service.note)
     assert service.seen == ["a", "b"]
     assert len(cluster.records(f"dlq.{service.name}")) == 1
+
+
+def test_the_first_error_after_a_retry_has_a_traceback(
+    service: Service, caplog: pytest.LogCaptureFixture
+) -> None:
+    def handle(record: Any) -> None:
+        if record.attempt < 4:
+            raise Retry(after_s=0) if record.attempt == 1 else KeyError
+
+    service.send("a")
+    service.drain(handle)
+    logged = [each for each in caplog.records if "holds up" in each.message]
+    assert [bool(each.exc_info) for each in logged] == [True, False]

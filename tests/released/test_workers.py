@@ -11,12 +11,16 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin, work
+from raftlog.admin.queries.groups import Commit, commit_offsets
+from raftlog.ids import TopicPartition
 from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.testing import Cluster
 from raftlog.types import JobRecord
 from tests.in_process import run_here
 from tests.released.stored_group import load_group
 from tests.waiting import WAIT_S
+
+HELD = Path(__file__).parent / "held-record-1"
 
 
 @pytest.fixture
@@ -84,3 +88,26 @@ def test_the_zeros_of_a_commit_tell_the_presence():
     ]
     assert list(map(Holdup.parse, texts)) == holdups
     assert list(map(str, holdups)) == texts  # Release 0.5.0 reads no other form.
+
+
+def test_the_details_of_a_commit():
+    texts = json.loads((HELD / "commits.json").read_bytes())
+    waiting = Holdup(1, hold_id=7, due_ms=4_102_444_800_000)
+    assert [Holdup.parse(Commit(0, text).unmarked_metadata) for text in texts.values()] == [
+        Holdup(2, "it failed", Presence.WORKING, hold_id=7),
+        Holdup(presence=Presence.WORKING, turn_size=1),
+        waiting,
+        waiting,
+    ]
+
+
+def test_a_request_skips_a_waiting_record(servers: str, admin: Admin):
+    nested = b'{"other":' + b"[" * 100_000
+    requests = [b"not a request", nested, (HELD / "skip.json").read_bytes()]
+    for topic, values in {"events": [b"held", b"next"], "retry.events.__skips": requests}.items():
+        admin.create_topic(topic, partitions=1)
+        admin.produce(topic, values)
+    metadata = json.loads((HELD / "commits.json").read_bytes())["on a standby"]
+    commit_offsets(admin._brokers, "events", {TopicPartition("events", 0): 0}, metadata)
+    assert [job.value for job in jobs_of(servers, "events")] == [b"next"]
+    assert [letter.value for letter in admin.consume("dlq.events")] == [b"held"]

@@ -317,6 +317,19 @@ class Commit(NamedTuple):
     metadata: str
     leader_epoch: int = NO_LEADER_EPOCH
 
+    @property
+    def has_mirror_mark(self) -> bool:
+        """True for a mirror's mark. The metadata of a waiting ordered worker may follow it."""
+        metadata = self.metadata
+        return metadata == MIRROR_MARK or metadata.startswith(f"{MIRROR_MARK} {WORKER_MARK} ")
+
+    @property
+    def unmarked_metadata(self) -> str:
+        """The metadata without a mirror's mark."""
+        if self.has_mirror_mark:
+            return self.metadata.removeprefix(MIRROR_MARK).lstrip()
+        return self.metadata
+
 
 def is_ordered(commits: Mapping[TopicPartition, Commit]) -> bool:
     """True if ordered workers have made any of these commits."""
@@ -329,8 +342,10 @@ def is_copy(commit: Commit, group: GroupSummary | None) -> bool:
     A mirror replaces empty metadata by its mark, but programs need any other metadata. Such a copy
     differs from a consumer's commit: it has no leader epoch, and its group has never had a member.
     """
-    if commit.metadata in ("", MIRROR_MARK) or commit.metadata.startswith(SINK_MARK):
-        return commit.metadata == MIRROR_MARK
+    if commit.has_mirror_mark:
+        return True
+    if not commit.metadata or commit.metadata.startswith(SINK_MARK):
+        return False
     return commit.leader_epoch < 0 and (group is None or group.protocol is None)
 
 

@@ -34,7 +34,7 @@ from raftlog.admin.queries.offsets import EARLIEST, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.ids import MIRROR_MARK, GroupId, TopicName, TopicPartition
-from raftlog.pipeline.holdups import Holdup
+from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.problems import Problem
 
 from .queues import Queues, copy_queues, read_queues
@@ -245,8 +245,11 @@ class GroupCopier:
             target_key, end_offset = ends[key]
             safe = commit or Commit(starts.get(target_key, 0), "")
             offset, metadata, _ = min(safe, newest[key], key=lambda each: each.offset)
-            if Holdup.parse(metadata):
-                metadata = ""  # Where the group has once run, only the mark shows a copy.
+            if holdup := Holdup.parse(metadata):
+                # Where the group has once run, only the mark shows a copy.
+                metadata = MIRROR_MARK
+                if holdup.due_ms and offset <= end_offset:  # The record must not run early.
+                    metadata += f" {holdup._replace(presence=Presence.LEFT)}"
             wanted[key] = Commit(min(offset, end_offset), metadata or MIRROR_MARK)
         return wanted
 
@@ -306,7 +309,7 @@ def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> Iterator[str
         deleted = sorted(key for key in copied if origins[key] not in kept)
         places = ", ".join(f"{key} at {copied[key].offset}" for key in deleted)
         # Without the mark, a copy looks like the commit of a reader that assigns its partitions.
-        is_copied = bool(kept) or any(each.metadata == MIRROR_MARK for each in copied.values())
+        is_copied = bool(kept) or any(each.has_mirror_mark for each in copied.values())
         if not is_copied:
             yield (
                 f"the group {name} is not on the source, and keeps {places}. "
@@ -322,13 +325,17 @@ def forget_deleted(source: Brokers, target: Brokers, ends: Ends) -> Iterator[str
 
 
 def remove_marks(target: Brokers, partitions: Collection[TopicPartition]) -> list[GroupId]:
-    """Give copies their empty metadata back, and return all groups. Raises ClientError."""
+    """Remove the mark from the copied offsets, and return all groups. Raises ClientError."""
     groups = read_groups(target)
     found = groups.within(partitions)
     for name, commits in found.items():
-        marked = {key: each for key, each in commits.items() if each.metadata == MIRROR_MARK}
+        unmarked = {
+            key: Commit(each.offset, each.unmarked_metadata)
+            for key, each in commits.items()
+            if each.has_mirror_mark
+        }
         if not groups.has_members(name):
-            _commit(target, name, {key: Commit(each.offset, "") for key, each in marked.items()})
+            _commit(target, name, unmarked)
     return list(found)
 
 

@@ -59,7 +59,7 @@ class Partition(Job):
         self.place = topic_id, key.partition
         self.stored = stored  # The group's last commit.
         self.refresh_due_s = 0.0  # When to commit even an unchanged position.
-        holdup = Holdup.parse(stored.metadata)
+        holdup = Holdup.parse(stored.unmarked_metadata)
         self.holdup = holdup or Holdup()
         self.hold_id = self.holdup.hold_id or wall_ms()
         self.has_fetched_end = False

@@ -237,6 +237,8 @@ class OrderedWorker:
             except ClientError as refusal:
                 problem = "it was rejected, but its dead letter can't be written"
                 error = refusal
+        # A `Retry` or a crash also counts as an attempt, but has logged no traceback.
+        is_first_error = not partition.failure.exception
         partition.failure = failure_of(error)
         logger.warning(
             "job %s holds up its partition: %s: %s. Trying again in %g s",
@@ -244,7 +246,7 @@ class OrderedWorker:
             problem,
             error,
             partition.hold_up(problem),
-            exc_info=error if partition.holdup.failures == 1 else None,
+            exc_info=error if is_first_error else None,
         )
 
     def _give_up(self, partition: Partition, rejection: Reject) -> None:

@@ -27,6 +27,7 @@ from raftlog import InvalidArgument, Record, Reject
 from raftlog.records.record import record_of
 from raftlog.records.text.lines import Consumed
 from raftlog.working.decoding import Decoding
+from raftlog.working.delays import Retry
 from raftlog.working.handlers import Handlers, failure_of
 from raftlog.working.locks import Job
 from tests.waiting import WAIT_S, eventually
@@ -271,6 +272,13 @@ def test_a_task_group_rejects_unless_it_has_other_errors(other: Exception, kind:
     error = error_of(handle)
     assert type(error) is kind
     assert failure_of(error).exception == "Reject: no address"
+
+
+def test_a_task_group_waits_for_its_longest_retry() -> None:
+    async def handle(_: object) -> None:
+        raise ExceptionGroup("outer", [Reject(), Retry(1), ExceptionGroup("inner", [Retry(60)])])
+
+    assert error_of(handle).after_s == 60
 
 
 def test_a_failed_coroutine_frees_its_variables_without_the_garbage_collector() -> None:
