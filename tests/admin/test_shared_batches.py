@@ -176,6 +176,32 @@ def test_a_call_without_a_limit_notices_an_outage(cluster: Cluster, admin: Admin
     assert values(cluster) == [b"first", b"next"]
 
 
+@pytest.mark.usefixtures("kept_metadata")
+def test_a_timeout_names_the_outage_and_the_counts(cluster: Cluster, admin: Admin) -> None:
+    admin.produce("events", ["first"])
+    with cluster.kill(1), pytest.raises(Unreachable, match=r"gave up after 2 s: .*; 1 sent"):
+        admin.produce("events", ["late"], delivery_timeout_s=2)
+
+
+def test_a_wait_for_metadata_does_not_shuffle_calls(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("other")
+    together([admin.aproduce("other", ["loads the encoders"])])
+    records = [b"%d" % n for n in range(20)]
+    with cluster.delay("Metadata", seconds=0.2, times=1):
+        together(admin.aproduce("events", [each]) for each in records)
+    assert values(cluster) == records
+
+
+def test_a_long_call_uses_added_partitions(admin: Admin) -> None:
+    def records() -> Iterator[Record]:
+        yield from 1000 * [Record("v", key="a")]
+        admin.add_partitions("events", total=8)
+        yield Record("v", key="a")
+
+    result = asyncio.run(admin.aproduce("events", records()))
+    assert result.end_offsets == {0: 1000, librdkafka_partition(b"a", 8): 1}
+
+
 def test_a_stopped_clock_stops_no_deadline(cluster: Cluster, admin: Admin) -> None:
     with freezegun.freeze_time("2020-01-01"):
         assert asyncio.run(admin.aproduce("events", ["first"])).count == 1
@@ -248,3 +274,30 @@ def test_a_forwarded_job_uses_further_partitions(cluster: Cluster, admin: Admin)
     assert partitions_of([job]) == partitions_of(iter([job])) == [librdkafka_partition(b"a", 8)]
     assert partitions_of([JobRecord("v", key="a", topic="wide", partition=0)]) == [0]
     assert partitions_of([Record("copy", key="a", topic="events", partition=0)]) == [0]
+
+
+FORK_WITH_GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+import os, signal, sys, time, raftlog
+from raftlog.records.publishing import shared_producer
+admin = raftlog.Admin(sys.argv[1])
+admin.produce("events", ["parent"])
+(inherited,) = shared_producer._running
+if child := os.fork():
+    sys.exit(os.waitpid(child, 0)[1] != 0)
+signal.alarm(30)
+shared_producer.IDLE_S_MAX = 0
+while not inherited.is_retired:
+    time.sleep(0.01)
+admin.produce("events", ["child"])
+"""
+
+
+@pytest.mark.usefixtures("admin")
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no fork")
+def test_a_child_with_gevent_outlives_its_parents_idle_producer(cluster: Cluster) -> None:
+    pytest.importorskip("gevent", reason="needs gevent")
+    command = [sys.executable, "-c", FORK_WITH_GEVENT, cluster.bootstrap_servers]
+    subprocess.run(command, check=True, timeout=WAIT_S)
+    assert values(cluster) == [b"parent", b"child"]

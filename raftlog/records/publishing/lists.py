@@ -9,6 +9,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from raftlog.client.errors import ClientError, Refused
+from raftlog.client.program_warnings import warn_program
 from raftlog.records.kept_schemas import KeptSchemas
 from raftlog.records.sending import expiry
 from raftlog.records.sending.sender import counts_text, note_end, outcome_text
@@ -105,6 +106,12 @@ class ListSender:
 
     async def _send(self, topic: Topic, records: list[Record]) -> None:
         call = self._call
+        if self.acknowledged:
+            try:
+                await call.refresh_topic()
+            except ClientError as error:
+                error.add_note(self._counts(failed=0))
+                raise
         if misfit := await call.check(records):
             if misfit.position:
                 await self._send(topic, records[: misfit.position])
@@ -130,7 +137,7 @@ class ListSender:
                 since_s=monotonic_s() - expiry.INTERVAL_S,
             )
             if text := self._watch.warning(topic.name, timestamp_ms, lambda _: configs):
-                expiry.warn_program(text)
+                warn_program(text)
 
     def _counts(self, *, failed: int) -> str:
         return counts_text(

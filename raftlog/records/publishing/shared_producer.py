@@ -21,7 +21,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.client.deadlines import WAIT_S_MIN, until
-from raftlog.client.errors import InvalidArgument, Unreachable
+from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.codes import Code
 from raftlog.records.kept_producers import IDLE_S_MAX, PRODUCERS_MAX, leak
 from raftlog.records.producing import ProduceOptions
@@ -83,6 +83,7 @@ class Delivery:
         self.offsets: list[int | None] = [None] * len(records)
         self.errors: dict[int, KafkaError] = {}
         self.problem: Exception | None = None  # A failure that is no answer to a record.
+        self.topic_error: ClientError | None = None  # Why the topic was not found meanwhile.
         self.is_done = False
         self.is_slow = False
         self.is_abandoned = False  # The caller no longer wants the records to be sent.
@@ -248,6 +249,10 @@ class SharedProducer:
         if self.is_idle and self._thread.is_alive():
             self._thread.join(CLOSE_S_MAX)
 
+    def detach(self) -> object:
+        """Give up librdkafka's producer. Return it, or None if it is not open."""
+        return vars(self).pop("_producer", None)
+
     def _run(self) -> None:
         try:
             with until(self._latest_s):
@@ -259,7 +264,7 @@ class SharedProducer:
                 delivery.problem = error.with_traceback(None)
             _finish([*self._sent, *self._waiting])
         finally:
-            vars(self).pop("_producer", None)  # Dropping the last reference closes it.
+            self.detach()  # Dropping the last reference closes it.
             _running.discard(self)
 
     def _serve(self) -> None:
@@ -464,7 +469,9 @@ _running: Final[set[SharedProducer]] = set()
 
 
 def _leave_all_to_parent() -> None:
-    leak(list(_running))
+    # With gevent, a producer's thread is a greenlet, which survives the fork. It must neither use
+    # nor close the producer.
+    leak([each.detach() for each in _running])
     _running.clear()
 
 
