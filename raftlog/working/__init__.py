@@ -16,6 +16,8 @@ decoding.py     decodes a value for that function
 computed_fields.py     lets a pydantic model read the computed fields that it has written
 lasting_errors.py      shows a test the error of a handler that keeps failing
 django_connections.py  closes Django's old connections around each call
+delays.py       `Retry`, and the switch with which a test skips all waiting
+later/          stores the jobs of a queue until their time
 ordered/        the worker for `ordered=True`, in a consumer group
 """
 

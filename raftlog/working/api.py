@@ -226,7 +226,7 @@ def _work(
         if isinstance(setup, OrderedGroup):
             return OrderedWorker(setup, queue, handlers, is_done=is_done)
         lasting_errors.attempts_max = queue.attempts_max
-        return Worker(setup.session(), queue, handlers, is_done=is_done)
+        return Worker(setup.session(), queue, handlers, is_done=is_done, may_wait=not until_empty)
 
     with closing(handlers), Interrupts(is_impatient=True) as signals:
 
