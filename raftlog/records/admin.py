@@ -217,7 +217,8 @@ class RecordAdmin(Connected):
             partitioner: As for `produce`.
             registry: As for `produce`.
             schema: As for `produce`.
-            delivery_timeout_s: As for `produce`.
+            delivery_timeout_s: As for `produce`, but it starts again after each 1,000 acknowledged
+                records. To limit a longer call as a whole, use `asyncio.timeout`.
 
         Raises:
             InvalidArgument: An argument or a record is not valid.

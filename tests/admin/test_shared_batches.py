@@ -202,6 +202,12 @@ def test_a_long_call_uses_added_partitions(admin: Admin) -> None:
     assert result.end_offsets == {0: 1000, librdkafka_partition(b"a", 8): 1}
 
 
+def test_the_waits_of_a_long_call_do_not_add_up(cluster: Cluster, admin: Admin) -> None:
+    with cluster.delay("Produce", seconds=0.2):
+        result = asyncio.run(admin.aproduce("events", 16_000 * [b"v"], delivery_timeout_s=3))
+    assert result.count == 16_000
+
+
 def test_a_stopped_clock_stops_no_deadline(cluster: Cluster, admin: Admin) -> None:
     with freezegun.freeze_time("2020-01-01"):
         assert asyncio.run(admin.aproduce("events", ["first"])).count == 1

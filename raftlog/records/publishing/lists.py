@@ -56,6 +56,8 @@ class ListSender:
                 await self._send(topic, records)
             if len(records) < PART_RECORDS_MAX:
                 break
+            # Each part costs a round trip. Their sum must not fail a call to a healthy cluster.
+            call.restart_limit()
 
         if self._schema_error is not None:
             raise ClientError(f"{self._schema_error}; {outcome_text(self.acknowledged)}")

@@ -73,7 +73,7 @@ class Misfit(NamedTuple):
 
 
 class Call:
-    """One caller's writing to `options.topic`. Each step can raise ClientError.
+    """One call that writes to `options.topic`. Each step can raise ClientError.
 
     With `limit_s`, all steps together keep trying for that long. Without it, they wait the
     session's timeout for the cluster, and `options.delivery_timeout_s` for acknowledgements.
@@ -94,6 +94,9 @@ class Call:
         self._limit_s = limit_s
         self._fresh_since_s = _fresh_since_s()
         self._topic: Topic | None = publisher.lookups.answer(options.topic, self._fresh_since_s)
+
+    def restart_limit(self) -> None:
+        self.deadline_s = monotonic_s() + (self._limit_s or math.inf)
 
     async def topic(self) -> Topic:
         if self._topic is None:
