@@ -8,6 +8,8 @@ from raftlog.system.clocks import monotonic_s
 
 
 class TopicChanges:
+    """The time of the last change, shared by all clients of this process."""
+
     latest_s = -math.inf
 
     @classmethod

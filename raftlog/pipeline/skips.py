@@ -45,7 +45,7 @@ class Skip(msgspec.Struct, frozen=True):
 
 
 def request_skip(brokers: Brokers, group: str, key: TopicPartition, offset: int) -> None:
-    """Raises ClientError, also unless exactly this record holds up its partition."""
+    """Store a request. Raises ClientError, also if this record does not hold up its partition."""
     commit = commits_of(brokers, group).get(key)
     if commit is None or (holdup := Holdup.parse(commit.metadata)) is None:
         raise ClientError(f"no ordered worker of group {group} has read {key}")

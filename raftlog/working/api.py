@@ -57,8 +57,9 @@ def work(
     """Call `handler` with each record of a topic, as one worker of a group.
 
     If the handler returns, the job is done. If it raises, the job comes again later, and is a dead
-    letter after the last attempt. If it raises `Reject`, the job is a dead letter at once. After a
-    crash or a failover, a job may run twice.
+    letter after the last attempt. If it raises `Reject`, the job is a dead letter at once. If it
+    raises `Retry`, the job waits for the given time. After a crash or a failover, a job may run
+    twice.
 
     Unless the group has its own settings, it starts at the first record, leaves out aborted
     transactions, tries a job ten times in about seven minutes, and writes dead letters to the topic
@@ -81,12 +82,13 @@ def work(
             again, and for at least 10 s.
         value_type: Decode the JSON of each value into the record's `data`, as `dict`, a dataclass,
             a pydantic model or another type that msgspec knows. `str` takes any UTF-8 text. A job
-            that does not fit is rejected.
+            that does not fit is rejected, unless `hold_invalid` is set.
         hold_invalid: With `ordered`, a well-formed record that does not fit `value_type` is not
             rejected. It holds up its partition until a newer worker reads it, or you skip it.
         registry: As for `Admin.consume`. The record's `data` has the decoded value.
         until_empty: Return when each job is done or a dead letter, so also wait for retries. A
-            topic that does not exist is empty.
+            topic that does not exist is empty. A queue may leave the jobs that are due more than a
+            minute after the call began.
         stop: Set this event to stop the worker. Signals reach only a worker in the main thread.
         bootstrap_servers: As for `Admin`. Without it, the cluster is found as the commands find it.
         client_config: As for `Admin`.

@@ -8,12 +8,16 @@ from typing import Final
 from raftlog.admin.checked_calls import seconds_of
 from raftlog.records.due_times import DELAY_S_MAX
 
-# It has the id of one test cluster, so that it can't make a job run early in any other.
+# The variable holds the id of one test cluster, so that no job runs early in any other.
 SKIP_VARIABLE: Final = "TEST_CLUSTER_OF_RAFTLOG"
 
 
 class Retry(Exception):
-    """Raise this in a handler of `work` to run the job again after `after_s` seconds."""
+    """Raise this in a handler of `work` to run the job again after `after_s` seconds.
+
+    The longest wait is 30 days. It is not a failure, so it never makes the job a dead letter. In an
+    ordered worker, the record's partition waits too.
+    """
 
     def __init__(self, after_s: float) -> None:
         super().__init__(after_s)

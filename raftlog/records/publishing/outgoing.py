@@ -83,7 +83,7 @@ class Conversion:
         if isinstance(record, JobRecord) and record.key:
             source_count = self._source_counts.get(record.topic, 0)
             if record.partition < source_count < self._partition_count:
-                return lines.ANY_PARTITION  # The further partitions would get no jobs.
+                return lines.ANY_PARTITION  # Otherwise the extra partitions would stay empty.
         return record.partition
 
 

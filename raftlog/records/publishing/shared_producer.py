@@ -82,7 +82,7 @@ class Delivery:
         self.partitions: list[int | None] = [None] * len(records)
         self.offsets: list[int | None] = [None] * len(records)
         self.errors: dict[int, KafkaError] = {}
-        self.problem: Exception | None = None  # A failure that is no answer to a record.
+        self.problem: Exception | None = None  # An error of the whole delivery, not of a record.
         self.topic_error: ClientError | None = None  # Why the topic was not found meanwhile.
         self.is_done = False
         self.is_slow = False
@@ -97,7 +97,7 @@ class Delivery:
     def callback_for(self, index: int) -> Callable[[KafkaError | None, Message], None]:
         """Return the function that takes a record's delivery report.
 
-        It is built in, because confluent-kafka loses a KeyboardInterrupt in a Python callback.
+        It is a dict's method, because confluent-kafka loses Ctrl-C in a callback written in Python.
         """
         report = self._reports[index] = {}
         return report.__setitem__
@@ -227,7 +227,7 @@ class SharedProducer:
             delivery.fail_from(0, fatal)
 
     def _take_back(self, delivery: Delivery) -> None:
-        """End a caller's round. The thread continues unless all is done."""
+        """End a round that a caller has run, and leave any remaining work to the thread."""
         with self._lock:
             is_untouched = self._is_resting and self._sent == [delivery] and not self._waiting
             if is_untouched and not (delivery.unanswered or delivery.errors or self.is_retired):
@@ -419,7 +419,7 @@ class SharedProducers:
         self._lock = threading.Lock()
 
     def submit(self, delivery: Delivery, options: ProduceOptions) -> None:
-        """Begin a delivery. Unless it is done at once, its waiter is woken when slow and done."""
+        """Begin a delivery. If it must wait, its waiter is woken after SLOW_S and at its end."""
         self._queue(delivery, options).begin(delivery)
 
     def _queue(self, delivery: Delivery, options: ProduceOptions) -> SharedProducer:

@@ -17,6 +17,8 @@ PROBE_S: Final = 1.0
 
 
 class BulkFetches:
+    """The partitions that probably have more early jobs, and how many to fetch from each."""
+
     def __init__(self) -> None:
         # The size of the next bulk fetch from each partition, in the order of their turns.
         self.counts: dict[SharePlace, int] = {}

@@ -2,7 +2,7 @@
 
 Each worker does this, so none has to be elected or replaced. It looks at a partition with a plain
 fetch, which locks nothing, and then acquires as many jobs as have ended their wait. If another
-worker was faster, it gets later jobs instead. That is harmless: each is written by its own time.
+worker was faster, it gets later jobs instead. That is harmless: it stores them to wait again.
 """
 
 from __future__ import annotations

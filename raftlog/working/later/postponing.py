@@ -1,5 +1,6 @@
-"""Stores a worker's early jobs, and runs its movers. Both have threads, so no lock runs out.
+"""Stores a worker's early jobs, and runs its movers. An early job is one that is not due yet.
 
+Both tasks have their own threads, so that the worker's loop keeps renewing its locks.
 A queue without jobs for later starts no thread here, and sends no request.
 """
 
@@ -47,7 +48,7 @@ RETRIED_CODES: Final = (
 
 
 class Postponing:
-    """Only the worker's thread calls its methods. Call `close` at the end."""
+    """The threads that store and move jobs. Use it in the worker's thread, and close it."""
 
     def __init__(self, session: Session, queue: Queue, *, wake: Callable[[], None]) -> None:
         self._session = session

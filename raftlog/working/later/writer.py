@@ -35,7 +35,10 @@ CONFIGS: Final = {
 
 
 class Writer:
-    """It belongs to one thread. After a ClientError, use a new one: its producers are in doubt."""
+    """Writes jobs to the waiting and due topics, for one thread.
+
+    After a ClientError, use a new writer: the next sequence numbers are unknown.
+    """
 
     def __init__(self, brokers: Brokers, queue: Queue) -> None:
         self._brokers = brokers

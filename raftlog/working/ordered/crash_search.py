@@ -1,7 +1,8 @@
 """PURE: finds a record that kills its worker, and costs nothing until a worker was killed.
 
-The next worker commits before each of its first turns how many records that turn has. If it dies
-too, its successor runs as many records one by one. A death in a turn of one record names it.
+A turn is a series of records that one partition runs before it gives up its thread. After a crash,
+the next worker commits the size of each turn before it begins. If that worker dies too, its
+successor runs that many records one by one. A crash in a turn of one record identifies the record.
 """
 
 from __future__ import annotations
