@@ -83,7 +83,7 @@ def of_library() -> Iterator[str]:
     yield from (f"python {name}" for name in raftlog.__all__)
     yield from (f"python types.{name}" for name in raftlog.types.__all__)
     yield from (f"problem {code}" for code in Cause)
-    for function in (raftlog.read, raftlog.work, raftlog.write):
+    for function in (raftlog.awork, raftlog.read, raftlog.work, raftlog.write):
         yield from (
             f"python {function.__name__} {argument}"
             for argument in inspect.signature(function).parameters
