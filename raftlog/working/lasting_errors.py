@@ -5,7 +5,7 @@ Otherwise a queue would end without a sign of it, and an ordered worker would ne
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from .delays import Retry
@@ -21,10 +21,14 @@ class LastingErrors:
 
     attempts_max: float = ORDERED_ATTEMPTS_MAX
     first: BaseException | None = None
+    # The attempt in which each job last raised `Retry`. After that, it has all attempts again.
+    _retried_in: dict[str, int] = field(default_factory=dict)
 
     def note(self, job: Job, error: BaseException) -> None:
-        is_intended = isinstance(error, Reject | Retry)
-        if self.first is None and job.attempt >= self.attempts_max and not is_intended:
+        if isinstance(error, Retry):
+            self._retried_in[str(job)] = job.attempt
+        failures = job.attempt - self._retried_in.get(str(job), 0)
+        if self.first is None and failures >= self.attempts_max and not isinstance(error, Reject):
             error.add_note(
                 f"Job {job} has failed in attempt {job.attempt}. "
                 "A worker raises this only under the fixture raftlog_default_cluster."

@@ -62,11 +62,13 @@ def test_a_lasting_error_is_raised(raftlog_default_cluster: Cluster, ordered: bo
     def handle(job: raftlog.JobRecord[str]) -> None:
         if job.data == "rejected":
             raise raftlog.Reject
+        if job.data == "patient" and job.attempt <= 10:
+            raise KeyError(job.data) if job.attempt == 10 else raftlog.Retry(after_s=60)
         if job.data == "broken" or job.attempt == 1:
             raise KeyError(job.data)
 
     raftlog_default_cluster.create_topic("jobs")
     with raftlog.Admin(timeout_s=WAIT_S) as admin:
-        admin.produce("jobs", ["rejected", "flaky", "broken"])
-    with pytest.raises(KeyError, match=r"broken'\nJob jobs-0@2 has failed in attempt 10"):
+        admin.produce("jobs", ["rejected", "flaky", "patient", "broken"])
+    with pytest.raises(KeyError, match=r"broken'\nJob jobs-0@3 has failed in attempt 10"):
         raftlog.work("jobs", handle, group="g", value_type=str, ordered=ordered, until_empty=True)
