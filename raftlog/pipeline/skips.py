@@ -46,7 +46,7 @@ class Skip(msgspec.Struct, frozen=True):
 
 
 def request_skip(brokers: Brokers, group: str, key: TopicPartition, offset: int) -> None:
-    """Raises ClientError, also unless exactly this record holds up its partition."""
+    """Store a request. Raises ClientError, also if this record does not hold up its partition."""
     # A broker silently leaves out the commits of a topic that the user may not describe.
     (found,) = brokers.metadata([key.topic]).topics
     check(found.error_code, about=f"topic {key.topic}")
@@ -97,6 +97,6 @@ def requested_skips(brokers: Brokers, group: str) -> set[Skip]:
     key = TopicPartition(skip_topic(group), 0)
     if key in brokers.leaders([key.topic]) and (offsets := PartitionClient(brokers, key).offsets()):
         for record in read_windows(brokers, {key: (offsets.start, offsets.stop)}):
-            with suppress(msgspec.DecodeError, UnicodeError):
+            with suppress(msgspec.DecodeError, RecursionError, UnicodeError):
                 skips.add(msgspec.json.decode(record.value or b"", type=Skip))
     return skips
