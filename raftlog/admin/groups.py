@@ -115,14 +115,14 @@ class GroupAdmin(Connected):
         return successes(found, on_error, subject="group {}")
 
     def delete_group(self, group: str) -> None:
-        """Delete a group and its offsets, and the topics of its finished jobs for later.
+        """Delete a group and its offsets.
 
         Args:
             group: The id of the group.
 
         Raises:
             NotFound: The group does not exist.
-            Refused: The group has members, jobs for later, or the position of a running query.
+            Refused: The group has members, topics of jobs for later, or a running query's position.
         """
         with errors_about(f"group {group}"):
             self._delete_group(one_name(group, "group"))
@@ -232,6 +232,12 @@ class GroupAdmin(Connected):
             )
 
         keys = sorted(committed) if choices is None else find_partitions(self._brokers, choices)
+        if choices is not None:
+            # A pattern must not drop the jobs for later, or run each of their copies.
+            named = {choice.topic for choice in choices}
+            keys = [
+                key for key in keys if key.topic in named or not is_later_topic(group, key.topic)
+            ]
         new = successes(choose_offsets(self._brokers, keys, choice, committed=committed), on_error)
         if choices is None and (queries.is_ordered(commits) or (found and found.type == SHARE)):
             # Retry topics have copies of jobs, which a replay would run a second time.

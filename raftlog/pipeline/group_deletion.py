@@ -10,7 +10,6 @@ from contextlib import suppress
 from raftlog.admin.groups import GroupAdmin
 from raftlog.admin.job_groups import has_query_position, replay_advice
 from raftlog.admin.queries.groups import SHARE, commits_of, delete_group, describe_group
-from raftlog.admin.queries.topics import delete_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized, NotFound, Refused
 from raftlog.codes import Code
@@ -33,7 +32,7 @@ class GuardedGroupAdmin(GroupAdmin):
 def delete_guarded(brokers: Brokers, group: str) -> None:
     refuse_deletion(brokers, group)
     if _is_stopped_queue(brokers, group):
-        _delete_later_topics(brokers, group)
+        _refuse_later_topics(brokers, group)
     delete_group(brokers, group)
 
 
@@ -45,20 +44,17 @@ def _is_stopped_queue(brokers: Brokers, group: str) -> bool:
     return found is not None and found.type == SHARE and not found.members
 
 
-def _delete_later_topics(brokers: Brokers, group: str) -> None:
+def _refuse_later_topics(brokers: Brokers, group: str) -> None:
     """They keep several copies of each finished job, which a new group of this name would run."""
     topics = later_topics_in(brokers, group)
     if not topics:
         return
+    command = shell_command("raftlog", "topics", "delete", names=topics)
     if count := sum(each.job_count for each in unfinished_in(brokers, group, topics).values()):
-        command = shell_command("raftlog", "topics", "delete", names=topics)
-        raise Refused(
-            Code.POLICY_VIOLATION,
-            f"it has {counted(count, 'job')} for later. To give them up, first run `{command}`",
-        )
-    for topic, error in delete_topics(brokers, topics).items():
-        if error is not None:
-            raise Refused(error.code, f"its topic {topic} must be deleted with it: {error}")
+        reason = f"it has {counted(count, 'job')} for later. To give them up"
+    else:
+        reason = "a new group of this name would repeat its finished jobs for later. To delete them"
+    raise Refused(Code.POLICY_VIOLATION, f"{reason}, first run `{command}`")
 
 
 def refuse_deletion(brokers: Brokers, group: str) -> None:

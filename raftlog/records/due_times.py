@@ -8,6 +8,7 @@ from typing import Final
 NOT_BEFORE: Final = "raftlog.not_before"  # Milliseconds since 1970, as decimal digits.
 DELAY_S_MAX: Final = 30 * 86_400
 DIGITS_MAX: Final = 15
+SECONDS_DIGITS: Final = 10  # Such a number counts seconds, so its job would run at once.
 
 
 def due_ms_in(headers: Iterable[tuple[str, bytes | None]]) -> int | None:
@@ -16,5 +17,7 @@ def due_ms_in(headers: Iterable[tuple[str, bytes | None]]) -> int | None:
         if name == NOT_BEFORE:
             if value is None or not value.isdigit() or len(value) > DIGITS_MAX:
                 raise ValueError(f"the header {NOT_BEFORE} must have milliseconds since 1970")
+            if len(value) == SECONDS_DIGITS:
+                raise ValueError(f"the header {NOT_BEFORE} must have milliseconds, not seconds")
             return int(value)
     return None

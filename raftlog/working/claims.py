@@ -41,7 +41,7 @@ class Claims:
             if is_due and address not in self._sessions.asking:
                 self._open[address] = locks
                 claims = grouped(
-                    (place, Claim(offset, lock.job.attempt, lock.log_epoch))
+                    (place, Claim(offset, lock.deliveries, lock.log_epoch))
                     for (place, offset), lock in locks.items()
                 )
                 self._sessions.claim(address, claims)

@@ -61,6 +61,7 @@ class Lock:
     address: Address
     renewed_s: float  # When it was taken or renewed. Infinite if it must never be renewed.
     log_epoch: int = NO_LEADER_EPOCH  # Only a broker that grants claims tells it.
+    deliveries: int = 1  # The broker's count. The job's `attempt` also counts earlier copies.
     sent: int | None = None  # The acknowledgement in the open request.
     resend_s: float = 0.0
     # One lost lock fails all acknowledgements of its partition, so a doubtful one is sent alone.

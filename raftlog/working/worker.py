@@ -155,6 +155,7 @@ class Worker:
             assert isinstance(job, QueueJob)
             self._decide(job, error)
         for jobs, are_stored in self._postponing.take_outcomes():
+            self._suspects.difference_update(jobs)
             if are_stored or self._is_stopping:
                 for job in jobs:
                     job.kind = ACCEPTED if are_stored else RELEASED
@@ -321,6 +322,7 @@ class Worker:
         self._with_jobs.discard(address)
         self._fetched_s[address] = now_s
         self._newest = []
+        fetched = []
         is_bulk = address in self._in_bulk
         self._in_bulk.discard(address)
         for place, item in answer.items.items():
@@ -331,15 +333,17 @@ class Worker:
                 self._preferred = address
                 jobs = []
                 for offset, job in self._fetched_jobs.of(self._sessions.key(place), item):
-                    lock = Lock(job, address, now_s, item.log_epoch)
+                    lock = Lock(job, address, now_s, item.log_epoch, job.deliveries)
                     is_new = self._locks.add(place, offset, lock)
                     if is_new and job.kind == RENEWED:
                         jobs.append(job)
+                fetched += jobs
                 early_count = self._start_or_store(jobs, is_bulk=is_bulk)
                 self._bulk_fetches.fetched(place, early_count=early_count)
         if not is_bulk:
             self._bulk_fetches.put_off_probes(now_s=now_s)
-        if suspects := set(filter(self._is_suspect, self._newest)):
+        # An early job counts too: it must be stored before a neighbour can kill the worker.
+        if suspects := {job for job in fetched if job.kind == RENEWED and self._is_suspect(job)}:
             self._suspects |= suspects
             self._alone_until_s = now_s + ALONE_S_MAX
         self._gather_until_s = monotonic_s() + GATHER_S

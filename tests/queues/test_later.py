@@ -14,11 +14,13 @@ import pytest
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Record, Refused, Retry
 from raftlog.doctor import queues
+from raftlog.records.due_times import due_ms_in
 from raftlog.records.text.lines import Consumed
 from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for, wait_end_ms
 from raftlog.testing import Cluster
 from raftlog.working.delays import SKIP_VARIABLE
 from raftlog.working.later import mover
+from raftlog.working.worker import Worker
 from tests.queues.later import check_jobs_for_later
 from tests.queues.workers import working
 from tests.waiting import WAIT_S, eventually
@@ -56,8 +58,64 @@ def test_a_job_keeps_its_time_and_its_origin(cluster: Cluster, admin: Admin) -> 
     with pytest.raises(Refused, match=r"50 jobs for later.*topics delete retry.life.__due.life"):
         admin.delete_group("life")
     admin.delete_topics("retry.life.__waiting.life")
+    with pytest.raises(Refused, match=r"finished jobs.*topics delete retry.life.__due.life`"):
+        admin.delete_group("life")
+    admin.delete_topics("retry.life.__due.life")
     admin.delete_group("life")
-    assert "retry.life.__due.life" not in cluster.newest_image().topics
+
+
+@pytest.mark.parametrize("moment", ["before the write", "after the write"])
+def test_a_restart_during_a_move_repeats_no_job(
+    moment: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_all = mover.Mover._write_all
+    restarted = threading.Event()
+
+    def write_and_restart(self: mover.Mover, jobs: list[WaitingJob]) -> None:
+        if moment == "after the write":
+            write_all(self, jobs)
+        if not restarted.is_set():
+            cluster.stop(1)
+            cluster.restart(1)
+            restarted.set()
+        if moment == "before the write":
+            write_all(self, jobs)
+
+    def handle(job: Any) -> None:
+        attempts.append(job.attempt)
+        if job.attempt == 1:
+            raise Retry(after_s=2)
+
+    attempts: list[int] = []
+    monkeypatch.setattr(mover.Mover, "_write_all", write_and_restart)
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        cluster.create_topic("moved")
+        cluster.create_topic("retry.moved.__due.moved")
+        admin.create_topic("retry.moved.__waiting.moved", partitions=len(WAITS_MS))
+        admin.produce("moved", ["a"])
+        drain(cluster, "moved", handle)
+    assert restarted.is_set()
+    assert attempts == [1, 2]
+
+
+def test_an_early_job_in_its_last_delivery_is_stored_before_another_job_runs(
+    cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Worker, "_is_suspect", lambda *_: True)
+    cluster.create_topic("last")
+    admin.produce("last", [Record("late", not_before=DAY), "may kill the worker"])
+    stored = []
+    drain(
+        cluster,
+        "last",
+        lambda _: stored.append("retry.last.__waiting.last" in cluster.newest_image().topics),
+    )
+    assert stored == [True]
+
+
+def test_a_header_in_seconds_is_refused() -> None:
+    with pytest.raises(ValueError, match="not seconds"):
+        due_ms_in([("raftlog.not_before", b"1800000000")])
 
 
 def test_jobs_wait_on_a_broker_that_has_no_other_jobs() -> None:
@@ -105,6 +163,7 @@ def test_waiting_jobs_outlast_trimming_and_resets_and_become_overdue(
     admin.produce("kept", [Record(b"x" * 2_000_000, not_before=DAY)])
     assert drain(cluster, "kept") == []
     admin.reset_offsets("kept", to="latest")
+    admin.reset_offsets("kept", to="latest", partitions="*kept")
     with working(cluster.bootstrap_servers, "kept", id):
         eventually(
             lambda: (

@@ -184,24 +184,7 @@ class ShareSessions:
         """Send a ShareFetch that asks for no records, but for the locks of running jobs."""
         session = self._sessions[address]
         session.places = session.places.union(claims) if session.epoch else frozenset(claims)
-        topics = grouped(
-            (
-                topic_id,
-                {
-                    "partition_index": number,
-                    "acknowledgement_batches": [],
-                    "claims": [each._asdict() for each in claimed],
-                },
-            )
-            for (topic_id, number), claimed in claims.items()
-        )
-        fields = {
-            **dict.fromkeys(("max_wait", "min_bytes", "max_bytes", "max_records", "batch_size"), 0),
-            "may_reclaim": True,
-            "topics": [{"topic_id": key, "partitions": each} for key, each in topics.items()],
-            "forgotten_topics_data": [],
-        }
-        self._ask(address, ApiKey.SHARE_FETCH, fields)
+        self._ask(address, ApiKey.SHARE_FETCH, claim_fields(claims))
 
     def acknowledge(self, address: Address, acknowledgements: Acknowledgements) -> None:
         """Send a ShareAcknowledge, which may also renew locks."""
@@ -257,6 +240,26 @@ class ShareSessions:
             return None
         problem = error_of(item.error_code, item.error_message)
         return Refused(item.error_code, f"{key.topic}: {problem}")
+
+
+def claim_fields(claims: Mapping[SharePlace, Sequence[Claim]]) -> dict[str, Any]:
+    topics = grouped(
+        (
+            topic_id,
+            {
+                "partition_index": number,
+                "acknowledgement_batches": [],
+                "claims": [each._asdict() for each in claimed],
+            },
+        )
+        for (topic_id, number), claimed in claims.items()
+    )
+    return {
+        **dict.fromkeys(("max_wait", "min_bytes", "max_bytes", "max_records", "batch_size"), 0),
+        "may_reclaim": True,
+        "topics": [{"topic_id": key, "partitions": each} for key, each in topics.items()],
+        "forgotten_topics_data": [],
+    }
 
 
 def by_topic(acknowledgements: Acknowledgements) -> list[dict[str, Any]]:

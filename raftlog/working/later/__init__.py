@@ -7,5 +7,6 @@ expire, and a mirror or a restore takes them from one moment.
 postponing.py   the worker's side: hands its early jobs to a thread, and starts the mover
 bulk_fetches.py decides when the worker fetches more jobs than it has free threads
 mover.py        moves the jobs whose wait has ended
+move_session.py keeps their locks during a move, also through a change of leader
 writer.py       creates the topics, and writes each job to the partition for its time
 """

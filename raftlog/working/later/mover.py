@@ -8,25 +8,24 @@ worker was faster, it gets later jobs instead. That is harmless: each is written
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 from raftlog.admin.queries.offsets import EARLIEST, delete_records, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused
-from raftlog.client.wire import check
-from raftlog.codes import ApiKey, Code
+from raftlog.codes import Code
 from raftlog.ids import TopicPartition
-from raftlog.records.fetching.single_fetch import PARTITION_BYTES_MAX, fetch
+from raftlog.records.fetching.single_fetch import fetch
 from raftlog.records.share_groups.acquired import ACCEPTED, Acquired
 from raftlog.records.share_groups.share_membership import new_member_id
-from raftlog.records.share_groups.share_sessions import FINAL_EPOCH, RECORD_LIMIT, by_topic
 from raftlog.records.waiting_jobs import WaitingJob, unfinished_in, wait_end_ms
 from raftlog.system.clocks import monotonic_s, wall_ms
 
 from .. import logger
 from ..group_setup import LaterTopics, Queue
+from .move_session import MoveSession
 from .writer import Writer
 
 JOBS_MAX: Final = 1000  # In one move.
@@ -50,9 +49,14 @@ class Mover:
         queue: Queue,
         topics: LaterTopics,
         *,
+        lock_brokers: Brokers,
         pause: Callable[[ClientError], bool],
     ) -> None:
-        """`pause` waits after a failed write, and returns False if the worker stops."""
+        """`pause` waits after a failed write, and returns False if the worker stops.
+
+        `lock_brokers` has other connections, which keep the locks while a write waits.
+        """
+        self._lock_brokers = lock_brokers
         self._pause = pause
         self._brokers = brokers
         self._queue = queue
@@ -118,38 +122,16 @@ class Mover:
     def _move(self, key: TopicPartition, count: int) -> bool:
         """Move jobs in a share session of their own. Return True if all had ended their wait."""
         self._writer.prepare(self._topics)  # Each failure after the fetch uses up a delivery.
-        (topic,) = self._brokers.metadata([key.topic]).topics
-        check(topic.error_code, about=f"topic {key.topic}")
-        (partition,) = (each for each in topic.partitions if each.partition_index == key.partition)
-        check(partition.error_code, about=key)
-        place = topic.topic_id, key.partition
+        session = MoveSession(self._lock_brokers, self._ids, key)
         wait_ms = self._fetch_waits_ms.pop(key, FETCH_WAIT_MS_MIN)
-        opening = {
-            "share_session_epoch": 0,
-            "max_wait": wait_ms,
-            "min_bytes": 1,
-            "max_bytes": PARTITION_BYTES_MAX,
-            "max_records": count,
-            "batch_size": count,
-            "share_acquire_mode": RECORD_LIMIT,
-            "topics": by_topic({place: ()}),
-            "forgotten_topics_data": [],
-        }
-        items = self._ask(partition.leader_id, ApiKey.SHARE_FETCH, opening)
-        ranges = sorted(
-            (each.first_offset, each.last_offset + 1)
-            for item in items
-            for each in item.acquired_records
-        )
-        closing = {"share_session_epoch": FINAL_EPOCH, "is_renew_ack": False, "topics": []}
         were_ready = False
-        if ranges:
-            acquired = Acquired(key, bytes(items[0].records or b""), ranges)
-            were_ready = self._write(acquired)
-            closing["topics"] = by_topic({place: acquired.acknowledgements(ACCEPTED)})
+        if acquired := session.fetch(count=count, wait_ms=wait_ms):
+            with session.renewing(acquired.renewals()):
+                were_ready = self._write(acquired)
+            session.finish(acquired.acknowledgements(ACCEPTED), self._pause)
         else:
             self._fetch_waits_ms[key] = min(2 * wait_ms, FETCH_WAIT_MS_MAX)
-        self._ask(partition.leader_id, ApiKey.SHARE_ACKNOWLEDGE, closing)
+        session.close()
         return were_ready
 
     def _write(self, acquired: Acquired) -> bool:
@@ -177,13 +159,6 @@ class Mover:
                     raise
                 self._writer = Writer(self._brokers, self._queue)
             jobs = [job for index, job in enumerate(jobs) if index not in written]
-
-    def _ask(self, node_id: int, api_key: int, fields: Mapping[str, Any]) -> list[Any]:
-        answer = self._brokers.ask(api_key, {**self._ids, **fields}, node_id=node_id)
-        items = [item for topic in answer.responses for item in topic.partitions]
-        for each in (answer, *items):
-            check(each.error_code, each.error_message, about=f"topic {self._topics.waiting}")
-        return items
 
     def _trim(self) -> None:
         """Delete the records that are both finished and old."""

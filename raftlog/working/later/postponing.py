@@ -125,10 +125,13 @@ class Postponing:
         return thread
 
     def _move_all(self, brokers: Brokers, topics: LaterTopics) -> None:
-        mover = Mover(brokers, self._queue, topics, pause=self._pause_after)
-        while not self._closing.is_set():
-            if not mover.step():
-                self._closing.wait(LOOK_S)
+        with Brokers(self._session) as lock_brokers:
+            mover = Mover(
+                brokers, self._queue, topics, lock_brokers=lock_brokers, pause=self._pause_after
+            )
+            while not self._closing.is_set():
+                if not mover.step():
+                    self._closing.wait(LOOK_S)
 
     def _store_all(self, brokers: Brokers) -> None:
         writer = Writer(brokers, self._queue)
