@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from typing import Any
 
@@ -57,16 +58,39 @@ def test_clients_without_an_address_follow_it(admins, raftlog_default_cluster, t
     assert "127.0.0.1:1'" in repr(raftlog.Admin("127.0.0.1:1"))
 
 
+def test_an_existing_admin_follows_the_variable_to_a_test_cluster(raftlog_cluster, monkeypatch):
+    raftlog_cluster.create_topic("jobs")
+    with Cluster(1) as real:
+        real.create_topic("jobs")
+        monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", real.bootstrap_servers)
+        in_kit = raftlog.Admin(timeout_s=WAIT_S)
+        # With another spelling of its address, the cluster does not count as one of the kit.
+        monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", ",".join([real.bootstrap_servers] * 2))
+        configured = raftlog.Admin(client_config={}, timeout_s=WAIT_S)
+        with raftlog.Admin(timeout_s=WAIT_S) as admin, in_kit, configured:
+            admin.produce("jobs", ["real"])
+            with monkeypatch.context() as test:
+                test.setenv("KAFKA_BOOTSTRAP_SERVERS", raftlog_cluster.bootstrap_servers)
+                asyncio.run(admin.aproduce("jobs", ["test"]))
+                in_kit.produce("jobs", ["real"])
+                configured.produce("jobs", ["real"])
+            admin.produce("jobs", ["real"])
+        assert [record.value for record in real.records("jobs")] == [b"real"] * 4
+    assert [record.value for record in raftlog_cluster.records("jobs")] == [b"test"]
+
+
 @pytest.mark.parametrize("ordered", [False, True])
 def test_a_lasting_error_is_raised(raftlog_default_cluster: Cluster, ordered: bool) -> None:
     def handle(job: raftlog.JobRecord[str]) -> None:
         if job.data == "rejected":
             raise raftlog.Reject
+        if job.data == "patient" and job.attempt <= 10:
+            raise KeyError(job.data) if job.attempt == 10 else raftlog.Retry(after_s=60)
         if job.data == "broken" or job.attempt == 1:
             raise KeyError(job.data)
 
     raftlog_default_cluster.create_topic("jobs")
     with raftlog.Admin(timeout_s=WAIT_S) as admin:
-        admin.produce("jobs", ["rejected", "flaky", "broken"])
-    with pytest.raises(KeyError, match=r"broken'\nJob jobs-0@2 has failed in attempt 10"):
+        admin.produce("jobs", ["rejected", "flaky", "patient", "broken"])
+    with pytest.raises(KeyError, match=r"broken'\nJob jobs-0@3 has failed in attempt 10"):
         raftlog.work("jobs", handle, group="g", value_type=str, ordered=ordered, until_empty=True)
