@@ -87,7 +87,7 @@ def work(
             rejected. It holds up its partition until a newer worker reads it, or you skip it.
         registry: As for `Admin.consume`. The record's `data` has the decoded value.
         until_empty: Return when each job is done or a dead letter, so also wait for retries. A
-            topic that does not exist is empty. A queue may leave the jobs that are due more than a
+            topic that does not exist is empty. A worker may leave the jobs that are due more than a
             minute after the call began.
         stop: Set this event to stop the worker. Signals reach only a worker in the main thread.
         bootstrap_servers: As for `Admin`. Without it, the cluster is found as the commands find it.
