@@ -6,13 +6,15 @@ import re
 import zlib
 from typing import Final
 
+from raftlog.ids import DUE_MARK, RETRY_TOPIC_PREFIX, WAITING_MARK
+
 GROUP_CHARACTERS_MAX: Final = 100
 
 
 def retry_prefix(group: str) -> str:
     """Return how the retry topics of a group begin, and those of no other group."""
     legal = re.sub(r"[^A-Za-z0-9_-]", "-", group)
-    return f"retry.{unique_name(group, legal, GROUP_CHARACTERS_MAX)}."
+    return f"{RETRY_TOPIC_PREFIX}{unique_name(group, legal, GROUP_CHARACTERS_MAX)}."
 
 
 def unique_name(name: str, legal: str, length_max: int) -> str:
@@ -21,3 +23,9 @@ def unique_name(name: str, legal: str, length_max: int) -> str:
         return name
     checksum = f"-{zlib.crc32(name.encode()):08x}"
     return legal[: length_max - len(checksum)] + checksum
+
+
+def is_later_topic(group: str, topic: str) -> bool:
+    """True for the topics in which a group keeps its jobs for later, waiting or due."""
+    prefix = retry_prefix(group)
+    return topic.startswith((prefix + WAITING_MARK, prefix + DUE_MARK))

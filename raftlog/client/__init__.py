@@ -13,6 +13,7 @@ Requests
     brokers.py          sends each request to the right broker, and retries it
     wire.py             one blocking connection
     deadlines.py        one deadline for all the waits of a call
+    topic_changes.py    when this process last changed a topic
     kafka_releases.py   which release of Kafka a request needs, for errors
     async_brokers.py    the client for programs with an event loop
     lookups.py          the requests and responses that both clients use
@@ -20,6 +21,7 @@ Requests
 Shared by all tools
     errors.py           their exceptions
     rights_advice.py    the command that gives this user a missing right
+    program_warnings.py warns the calling program
     progress.py         progress reports of long operations
     interrupts.py       delays Ctrl-C until a step is complete
     files.py            replaces files atomically

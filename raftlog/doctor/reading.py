@@ -24,6 +24,7 @@ from raftlog.ids import (
     GROUP_METADATA_TOPIC,
     MIRROR_SOURCE_CONFIG,
     TopicPartition,
+    is_waiting_topic,
 )
 from raftlog.pipeline.owners import GroupKind, Pipeline
 from raftlog.pipeline.positions import KEEPS_UP_MS, NEAR_SHARE, Reason, advised_bytes, is_near
@@ -388,6 +389,11 @@ def _still_since_ms(
     readings = [one for one in facts.readings or () if one.group == group]
     if not readings:  # It may crash before its first commit.
         return math.inf if _has_nothing_to_read(brokers, group) else 0
+    for queue in facts.queues or ():
+        if queue.group == group:
+            # Ordered workers have named the record that these partitions wait for.
+            held = {*queue.holdups, *queue.due_records}
+            readings = [one for one in readings if one.partition not in held]
     ends = {one.partition: one.end for one in readings if one.lag > 0}
     fresh = first_since(brokers, dict.fromkeys(ends, now_ms - REBALANCING_MS_MIN), ends)
     since_ms = math.inf
@@ -401,7 +407,13 @@ def _still_since_ms(
 
 def _has_nothing_to_read(brokers: Brokers, group: str) -> bool:
     described = describe_groups(brokers, [group]).values()
-    keys = [key for each in described for member in each.members for key in member.assigned]
+    keys = [
+        key
+        for each in described
+        for member in each.members
+        for key in member.assigned
+        if not is_waiting_topic(key.topic)
+    ]
     if not keys:
         return False
     return known_offsets(brokers, keys, EARLIEST) == known_offsets(brokers, keys, LATEST)

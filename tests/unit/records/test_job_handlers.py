@@ -27,6 +27,7 @@ from raftlog import InvalidArgument, Record, Reject
 from raftlog.records.record import record_of
 from raftlog.records.text.lines import Consumed
 from raftlog.working.decoding import Decoding
+from raftlog.working.delays import Retry
 from raftlog.working.handlers import Handlers, failure_of
 from raftlog.working.locks import Job
 from tests.waiting import WAIT_S, eventually
@@ -215,6 +216,34 @@ def test_computed_fields_and_the_names_of_a_struct_are_sent() -> None:
     assert Record(Parcel({}, REFUND)).value.startswith(b'{"type": "Parcel", "sentOn": {}')
 
 
+@pydantic.dataclasses.dataclass(config={"extra": "forbid"})
+class Line:
+    cents: int
+
+    @pydantic.computed_field
+    def tax(self) -> int:
+        return self.cents // 5
+
+
+class Bill(pydantic.BaseModel, extra="forbid", strict=True):
+    day: date
+    lines: list[Line | Bill]
+
+    @pydantic.computed_field(alias="lineCount")
+    def line_count(self) -> int:
+        return len(self.lines)
+
+
+def test_a_model_that_forbids_extra_fields_reads_its_computed_ones() -> None:
+    sent = Bill(day=date.max, lines=[Line(10), Bill(day=date.min, lines=[])])
+    value = Record(sent).value
+    read = Decoding(Bill).record(consumed(value), 1).data
+    assert (vars(read), read.model_fields_set) == (vars(sent), {"day", "lines"})
+    assert vars(read.lines[0]) == {"cents": 10}
+    with pytest.raises(Reject, match="unknown"):
+        Decoding(Bill).record(consumed(value.replace(b"lineCount", b"unknown")), 1)
+
+
 def test_a_secret_is_not_sent_as_asterisks() -> None:
     class Login(pydantic.BaseModel):
         token: pydantic.SecretStr
@@ -243,6 +272,13 @@ def test_a_task_group_rejects_unless_it_has_other_errors(other: Exception, kind:
     error = error_of(handle)
     assert type(error) is kind
     assert failure_of(error).exception == "Reject: no address"
+
+
+def test_a_task_group_waits_for_its_longest_retry() -> None:
+    async def handle(_: object) -> None:
+        raise ExceptionGroup("outer", [Reject(), Retry(1), ExceptionGroup("inner", [Retry(60)])])
+
+    assert error_of(handle).after_s == 60
 
 
 def test_a_failed_coroutine_frees_its_variables_without_the_garbage_collector() -> None:
