@@ -17,15 +17,20 @@ import pytest
 from confluent_kafka import Producer
 from raftlog_cli.main import run
 
+from raftlog import Admin
 from raftlog.jobs.capture import events, writer
 from raftlog.jobs.capture.checkpoints import Checkpoints
 from raftlog.jobs.query import capture_waits, steps
-from raftlog.jobs.query.capture_waits import CaptureClock
+from raftlog.jobs.query.capture_waits import CaptureClock, CaptureWait
+from raftlog.jobs.query.common_point import Awaited
+from raftlog.jobs.query.live_table import LiveTable
 from raftlog.records.captured.checkpoints import Heartbeat
 from raftlog.tables.scan import Scanner
+from raftlog.testing import Cluster
 from tests.contract.planted import Bug
 from tests.contract.processes import Process
-from tests.waiting import WAIT_S, eventually
+from tests.in_process import run_here
+from tests.waiting import PATIENT, WAIT_S, eventually
 
 from .captures import Pipeline, read_events, read_messages
 
@@ -253,6 +258,72 @@ def test_a_lookup_waits_only_for_a_continuous_capture(pipeline: Pipeline, tmp_pa
         assert f"old, because the capture {name} was removed" in query.output
     finally:
         query.kill()
+
+
+def test_queries_of_a_copy(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch) -> None:
+    name = pipeline.database.name
+    users = pipeline.topic("users")
+    view = ["sql", f'select id from "{users}"', "--key=id", "--into=ids"]
+    join = ["sql", f'select n from clicks join "{users}" on id = n', "--into=known"]
+    options = ["--latest-rows", users, "--until-end"]
+    pipeline.database.run("CREATE TABLE users (id int PRIMARY KEY)")
+    with Cluster(1, PATIENT) as standby:
+        copy = pipeline._replace(servers=standby.bootstrap_servers)
+        count = 0
+
+        def add_user(pattern: str) -> None:
+            nonlocal count
+            count += 1
+            pipeline.database.run(f"INSERT INTO users VALUES ({count})")
+            eventually(lambda: pipeline.is_equal("users"), "the capture")
+            ends = ["--from", pipeline.servers, "--to", copy.servers]
+            run_here("mirror", pattern, *ends, "--until-end")
+
+        apply = LiveTable._apply
+
+        def apply_while_busy(table: LiveTable, raw: Any) -> None:
+            assert count < 4, "the view never finishes reading"
+            add_user(f"{name}.*")
+            apply(table, raw)
+
+        with pipeline.running("users") as capture:
+            capture.wait_until_caught_up()
+            add_user(f"{name}.*")
+            with monkeypatch.context() as patch:
+                patch.setattr(capture_waits, "USUAL_WAIT_S", WAIT_S)
+                patch.setattr(LiveTable, "_apply", apply_while_busy)
+                assert "part of a transaction" not in copy.command(*view, *options)
+            add_user(f"{name}._definitions")  # The table does not reach this checkpoint.
+        monkeypatch.setattr(capture_waits, "USUAL_WAIT_S", 0)
+        assert "is not in this cluster" in copy.command(*view, *options)
+
+        run_here("mirror", "promote", f"{name}.*", "--to", copy.servers, "--force", "--yes")
+        standby.create_topic("clicks")
+        producer = Producer({"bootstrap.servers": copy.servers})
+        producer.produce("clicks", '{"n": 1}')
+        assert producer.flush(WAIT_S) == 0
+        assert f"old, because the capture {name} is not in" in copy.command(*join, *options)
+        eventually(lambda: read_events(copy.servers, "known"), "the join")
+
+
+def test_definitions_of_0_5_0_get_small_segments(pipeline: Pipeline) -> None:
+    topic = f"{pipeline.database.name}._definitions"
+    pipeline.command("topics", "create", topic, f"--config=segment.bytes={4 * 2**20}")
+    pipeline.database.run("CREATE TABLE users (id int PRIMARY KEY)")
+    pipeline.capture("users")
+    with Admin(pipeline.servers) as admin:
+        assert admin.describe_configs("topic", topic)["segment.bytes"].value == str(2**20)
+
+
+def test_an_idle_capture_does_not_excuse_a_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    excuses = {"running": True, "paused": False, "dead": True, "ended": False, None: False}
+    states = iter(excuses)
+    monkeypatch.setattr(capture_waits, "STATE_INTERVAL_S", 0)
+    monkeypatch.setattr(CaptureWait, "_state_of", lambda *_: next(states))
+    wait = CaptureWait(None, print)
+    for is_excuse in excuses.values():
+        wait.continue_for(Awaited("shop", "its snapshot", is_usual=False))
+        assert wait.is_explained == is_excuse
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,14 @@ import zlib
 from collections.abc import Mapping
 from typing import Final
 
+from raftlog.admin.queries.configs import (
+    SET,
+    TOPIC,
+    Change,
+    Resource,
+    alter_configs,
+    visible_configs,
+)
 from raftlog.admin.queries.topics import create_if_missing, partition_count_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
@@ -44,7 +52,18 @@ def ensure_state_topic(brokers: Brokers, name: str, *, validate_only: bool = Fal
 
 
 def ensure_definitions_topic(brokers: Brokers, prefix: str, *, validate_only: bool = False) -> None:
-    _ensure(brokers, definitions_topic(prefix), 1, DEFINITIONS_CONFIGS, validate_only=validate_only)
+    topic = definitions_topic(prefix)
+    _ensure(brokers, topic, 1, DEFINITIONS_CONFIGS, validate_only=validate_only)
+    if not validate_only:
+        _shrink_segments(brokers, topic)
+
+
+def _shrink_segments(brokers: Brokers, topic: TopicName) -> None:
+    """Replace the size that 0.5.0 chose. If the cluster refuses, readers only start slower."""
+    name = "segment.bytes"
+    if visible_configs(brokers, TOPIC, [topic], [name])[topic].get(name) == STATE_CONFIGS[name]:
+        change = Change(name, SET, DEFINITIONS_CONFIGS[name])
+        alter_configs(brokers, {Resource(TOPIC, topic): [change]})
 
 
 def ensure_event_topic(

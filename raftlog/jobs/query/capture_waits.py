@@ -9,6 +9,7 @@ from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized
+from raftlog.pipeline.reports import JobState
 from raftlog.pipeline.status import has_job_topic, read_status
 from raftlog.records.captured.checkpoints import Heartbeat
 from raftlog.tables.scan import Offsets
@@ -16,6 +17,7 @@ from raftlog.tables.scan import Offsets
 from .common_point import Awaited
 
 USUAL_WAIT_S: Final = 5.0  # A shorter wait is not worth a message.
+STATE_INTERVAL_S: Final = 2.0  # How often a long wait reads the state of its capture.
 # The first new heartbeat may have begun before a record was written. The second has begun after it.
 HEARTBEATS_TO_PASS: Final = 2
 
@@ -57,15 +59,25 @@ class CaptureWait:
 
     def __init__(self, brokers: Brokers, warn: Callable[[str], None]) -> None:
         self.note: str | None = None  # None unless the wait is unusual.
-        # True if the capture reports here. A fault is then its problem, and not the query's too.
-        self.is_explained = False
+        self._state: JobState | None = None  # The capture's, if it reports in this cluster.
+        self._state_due_s = 0.0
         self._brokers = brokers
         self._warn = warn
         self._since_s: float | None = None
 
+    @property
+    def is_explained(self) -> bool:
+        """True if the capture is at work, or has a problem that the query need not repeat."""
+        return self._state not in (None, "ended", "paused")
+
+    @property
+    def has_running_capture(self) -> bool:
+        return self._state in ("running", "differs")
+
     def end(self) -> None:
         self.note = None
-        self.is_explained = False
+        self._state = None
+        self._state_due_s = 0.0
         self._since_s = None
 
     def continue_for(self, awaited: Awaited) -> None:
@@ -78,10 +90,13 @@ class CaptureWait:
         if note != self.note:
             self.note = note
             self._warn(f"waiting until the capture {awaited.capture} has sent {awaited.what}")
-            self.is_explained = self._has_status(awaited.capture)
+        if time.monotonic() >= self._state_due_s:
+            self._state_due_s = time.monotonic() + STATE_INTERVAL_S
+            self._state = self._state_of(awaited.capture)
 
-    def _has_status(self, capture: str) -> bool:
+    def _state_of(self, capture: str) -> JobState | None:
         with suppress(NotAuthorized):
             if has_job_topic(self._brokers, capture):
-                return read_status(self._brokers, capture).kind == "capture"
-        return False
+                status = read_status(self._brokers, capture)
+                return status.state if status.kind == "capture" else None
+        return None

@@ -6,7 +6,9 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from raftlog.ids import Offset, TopicPartition
+from raftlog.admin.queries.topics import partition_count_of
+from raftlog.client.errors import NotAuthorized
+from raftlog.ids import CAPTURE_TOPIC_PREFIX, Offset, TopicPartition
 from raftlog.records.captured.checkpoints import TableProgress
 from raftlog.records.fetching.ranges import records_in
 from raftlog.tables.client import TableClient
@@ -31,6 +33,7 @@ class CommonPoint:
         self.progress: Mapping[str, TableProgress] = {}  # What the rows reflect, by topic.
         self._client = client
         self._tables = tables
+        self._newest: Mapping[str, TableProgress] = {}
         # A topic that a mirror copies late may never have the newest checkpoint. It gets this one.
         self._unreached: Mapping[str, TableProgress] | None = None
         self._next_record = lru_cache(CACHED_RANGES_MAX)(self._find_next_record)
@@ -39,6 +42,10 @@ class CommonPoint:
         """Read what is new. The rows may be used only if this returns None."""
         captured = [table.topic.name for table in self._tables if table.definition]
         progress: Mapping[str, TableProgress] = self._client.definitions.progress_of(captured)
+        for table in self._tables:
+            if progress.get(table.topic.name) != self._newest.get(table.topic.name):
+                table.is_detached = False
+        self._newest = progress
         bounded = [table for table in self._tables if table.has_checkpoints]
         for table in bounded:
             table.find_ends()
@@ -64,6 +71,27 @@ class CommonPoint:
                 # With `awaited`, the snapshot may be complete, and only not read yet.
                 return Awaited(table.capture, what, is_usual=awaited is not None)
         return awaited
+
+    def detach(self, capture: str, *, waits_for_mirrors: bool) -> bool:
+        """Stop waiting for a capture that is not in this cluster, until it sends something.
+
+        Its tables are then read to their ends. Return True if that is new for any of them.
+        """
+        absent = [
+            table
+            for table in self._tables
+            if table.has_checkpoints and table.capture == capture
+            if (not waits_for_mirrors if table.is_mirror() else self._is_gone(capture))
+        ]
+        for table in absent:
+            table.is_detached = True
+        return bool(absent)
+
+    def _is_gone(self, capture: str) -> bool:
+        try:
+            return not partition_count_of(self._client.brokers, CAPTURE_TOPIC_PREFIX + capture)
+        except NotAuthorized:
+            return False
 
     @property
     def held_back(self) -> Awaited | None:
@@ -123,6 +151,8 @@ def why_no_common_point(tables: Sequence[LiveTable], *, is_view: bool) -> str | 
     for table in tables:
         if table.definition is None and (is_join or table.has_changes):
             reasons.append(f"no capture tells where transactions end in {table.topic.name}")
+        elif table.is_detached:
+            reasons.append(f"the capture {table.capture} is not in this cluster")
         elif table.is_followed and not table.has_checkpoints:
             reasons.append(f"the capture {table.capture} is of an earlier release")
     if not reasons:

@@ -16,10 +16,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.client.errors import NotAuthorized
+from raftlog.ids import MIRROR_SOURCE_CONFIG
 from raftlog.jobs.fields.watch import places_of
 from raftlog.jobs.runtime.work import Obstacle, PossibleLoss
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import Definition, places_text
+from raftlog.records.identity import mirror_configs
 from raftlog.records.reading.reader import Events
 from raftlog.records.sending.partitioners import SPLIT_KEY_ADVICE
 from raftlog.tables.changes.captured import checked_definition, has_other_producer
@@ -50,6 +52,7 @@ class LiveTable:
     ) -> None:
         self.topic = client.find(name)
         self.read_count = 0
+        self.is_detached = False  # True while the query does not wait for its capture.
         self.version = 0  # It grows whenever the rows may have changed.
         self._newer: list[pa.RecordBatch] = []  # Events that the definition does not describe yet.
         self._client = client
@@ -104,7 +107,10 @@ class LiveTable:
 
     @property
     def has_checkpoints(self) -> bool:
-        return self.definition is not None and self.definition.has_checkpoints
+        return bool(self.definition and self.definition.has_checkpoints) and not self.is_detached
+
+    def is_mirror(self) -> bool:
+        return bool(mirror_configs(self._client.brokers, self.topic.name).get(MIRROR_SOURCE_CONFIG))
 
     @property
     def awaited(self) -> str | None:
@@ -231,7 +237,10 @@ class LiveTable:
         if ends == _ends_of(self.topic) or before.facts.caught_up_ms is None:
             self.position = self.position.with_facts(caught_up_ms=self._found_ms)
         # Compaction may have removed a key's record in favour of one after these offsets.
-        if self._scanner.is_compacted(unread):
+        # In a mirror, each marker looks like that, so a busy table would never be complete.
+        is_first = before.facts.caught_up_ms is None
+        has_gaps = self.has_checkpoints and self._scanner.is_compacted(unread)
+        if has_gaps and (is_first or not self.is_mirror()):
             self._needed_ends = _ends_of(self._client.find(self.topic.name))
         with suppress(PossibleLoss):
             self._losses.after_reading(before, self.topic, unread, self._retention)

@@ -139,8 +139,16 @@ class Lookups:
 
     def _continue_wait(self, wait: CaptureWait, awaited: Awaited) -> None:
         wait.continue_for(awaited)
-        if wait.note and self._options.until_end:
-            raise PossiblyStale(f"the capture has not sent {awaited.what} yet; let it run")
+        until_end = self._options.until_end
+        if wait.note and self._point.detach(awaited.capture, waits_for_mirrors=not until_end):
+            return
+        # A capture that runs will pass the records, even if it is busy with another table now.
+        will_end = wait is self._record_wait and wait.has_running_capture
+        if wait.note and until_end and not will_end:
+            raise PossiblyStale(
+                f"the capture has not sent {awaited.what} yet; "
+                f"let {awaited.capture} run, at least once with --until-end"
+            )
         pause(WAIT_S if wait.note else POLL_S, self._events.polling)
 
     def _warn_of_captures(self) -> None:
@@ -163,6 +171,8 @@ class Lookups:
                 continue
             if table.definition.status == "removed":
                 reason = "was removed"
+            elif table.is_detached:
+                reason = "is not in this cluster"
             elif table.has_checkpoints and not progress.heartbeat.is_continuous:
                 reason = "runs with --until-end"
             else:
