@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from bisect import bisect_left
 from collections.abc import Sequence
 from contextlib import closing, suppress
@@ -26,6 +27,9 @@ from .view_answer import Column
 # The last digits of a floating-point sum depend on the order of its rows.
 DOUBLE_DIGITS: Final = 12
 REAL_DIGITS: Final = 6
+INTERVAL: Final = re.compile(
+    r"P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)D)?T?(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?[\d.]+)S)?"
+)
 
 
 class ViewRows(NamedTuple):
@@ -110,8 +114,14 @@ def _respelled(value: Any, kind: str) -> Any:
             return value.rstrip(" ")
         if kind == "timestamptz" and (moment := datetime.fromisoformat(value)).tzinfo:
             return moment.astimezone(UTC).isoformat()
+        if kind == "interval" and (parts := INTERVAL.fullmatch(value)):
+            years, months, days, hours, minutes, seconds = map(Decimal, parts.groups("0"))
+            seconds += ((days * 24 + hours) * 60 + minutes) * 60
+            return f"P{years * 12 + months}MT{seconds.normalize():f}S"
         if kind in ("json", "jsonb") and value is not None:
             document = json.loads(value, parse_float=Decimal) if isinstance(value, str) else value
+            if document is None or isinstance(document, str):  # A row has these without quotes.
+                return document
             return json.dumps(document, sort_keys=True, default=float)
     return value
 
