@@ -71,6 +71,8 @@ MIRROR_GAPS_TOPIC: Final = GAPS_TOPIC_PREFIX + "mirror"
 SINK_MARK: Final = "raftlog sink"  # More may follow. See jobs/sink/progress.py.
 MIRROR_MARK: Final = "raftlog mirror"
 WORKER_MARK: Final = "raftlog work 1"  # An ordered worker adds more. See pipeline/holdups.py.
+# The rebalance timeout of a member for which its group must wait, however long that takes.
+ENDLESS_REBALANCE_MS: Final = 2**31 - 1
 SQL_MARK: Final = "raftlog sql"  # The metadata of a continuous query's offsets begins with this.
 # With the target of a query, these name its group, and the topic of the records that it sets aside.
 SQL_GROUP_PREFIX: Final = "sql-"
@@ -165,3 +167,14 @@ def parse_uuid(text: str) -> uuid.UUID:
     if len(raw) != 16:
         raise ValueError(f"{text!r} is not a base64 uuid")
     return uuid.UUID(bytes=raw)
+
+
+RETRY_TOPIC_PREFIX: Final = "retry."
+# These follow `retry.GROUP.` in the topics of a queue's jobs for later.
+WAITING_MARK: Final = "__waiting."
+DUE_MARK: Final = "__due."
+
+
+def is_waiting_topic(topic: str) -> bool:
+    """True for `retry.GROUP.__waiting.TOPIC`, whose jobs are not due yet, and so are not lag."""
+    return topic.startswith(RETRY_TOPIC_PREFIX) and topic.split(".", 2)[-1].startswith(WAITING_MARK)

@@ -34,7 +34,7 @@ from .queries.names import kafka_names
 from .queries.offsets import OFFSET_MAX, OffsetChoice, choose_offsets
 from .queries.partitions import Choice, find_partitions, grouped
 from .queries.shares import alter_share_offsets, delete_share_offsets, share_offsets
-from .retry_topics import retry_prefix
+from .retry_topics import is_later_topic, retry_prefix
 
 STATES: Final = (
     "PreparingRebalance",
@@ -122,14 +122,14 @@ class GroupAdmin(Connected):
 
         Raises:
             NotFound: The group does not exist.
-            Refused: The group has members, or the position of a query that still runs.
+            Refused: The group has members, topics of jobs for later, or a running query's position.
         """
         with errors_about(f"group {group}"):
-            self._check_deletion(one_name(group, "group"))
-            queries.delete_group(self._brokers, group)
+            self._delete_group(one_name(group, "group"))
 
-    def _check_deletion(self, group: str) -> None:
-        """Raise Refused to keep a group. `pipeline/group_deletion.py` overrides this."""
+    def _delete_group(self, group: str) -> None:
+        """`pipeline/group_deletion.py` overrides this, to guard what depends on the group."""
+        queries.delete_group(self._brokers, group)
 
     def remove_members(
         self,
@@ -232,8 +232,14 @@ class GroupAdmin(Connected):
             )
 
         keys = sorted(committed) if choices is None else find_partitions(self._brokers, choices)
+        if choices is not None:
+            # A pattern must not drop the jobs for later, or run each of their copies.
+            named = {choice.topic for choice in choices}
+            keys = [
+                key for key in keys if key.topic in named or not is_later_topic(group, key.topic)
+            ]
         new = successes(choose_offsets(self._brokers, keys, choice, committed=committed), on_error)
-        if choices is None and (_is_ordered(commits) or (found and found.type == SHARE)):
+        if choices is None and (queries.is_ordered(commits) or (found and found.type == SHARE)):
             # Retry topics have copies of jobs, which a replay would run a second time.
             new = {
                 key: offset
@@ -317,7 +323,8 @@ class GroupAdmin(Connected):
         choices = _some_choices(partitions)
         found, old, commits = self._group_with_offsets(group)
         kind = None if found is None else found.type
-        keys = _chosen(old, choices)
+        # Without its position there, a queue would run its finished jobs for later again.
+        keys = [key for key in _chosen(old, choices) if not is_later_topic(group, key.topic)]
         if not keys:
             code = (
                 Code.GROUP_ID_NOT_FOUND
@@ -389,12 +396,8 @@ class GroupAdmin(Connected):
         if group is not None and group.type == SHARE:
             return successes(alter_share_offsets(self._brokers, name, offsets), on_error)
         # The mark stays, so that a second reset also spares the retry topics.
-        mark = HEALTHY_WORKER if _is_ordered(old) else ""
+        mark = HEALTHY_WORKER if queries.is_ordered(old) else ""
         return successes(queries.commit_offsets(self._brokers, name, offsets, mark), on_error)
-
-
-def _is_ordered(commits: Commits) -> bool:
-    return any(commit.metadata.startswith(f"{WORKER_MARK} ") for commit in commits.values())
 
 
 def _no_such_group(name: str) -> Refused:

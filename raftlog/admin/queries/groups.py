@@ -13,7 +13,7 @@ from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.grouping import grouped
-from raftlog.ids import MIRROR_MARK, NO_LEADER_EPOCH, SINK_MARK, TopicPartition
+from raftlog.ids import MIRROR_MARK, NO_LEADER_EPOCH, SINK_MARK, WORKER_MARK, TopicPartition
 from raftlog.protocol.acls import Operation
 
 from ..group_results import GroupDescription, GroupSummary, Member
@@ -305,17 +305,30 @@ def parse_assignment(data: bytes) -> tuple[TopicPartition, ...]:
         return ()
 
 
-def committed_offsets(brokers: Brokers, name: str) -> dict[TopicPartition, int]:
-    """Return all committed offsets of a group. Raises ClientError."""
-    return _offsets(_fetched(brokers, name))
-
-
 class Commit(NamedTuple):
     """A committed offset, and what its consumer has stored with it."""
 
     offset: int
     metadata: str
     leader_epoch: int = NO_LEADER_EPOCH
+
+    @property
+    def has_mirror_mark(self) -> bool:
+        """True for a mirror's mark. The metadata of a waiting ordered worker may follow it."""
+        metadata = self.metadata
+        return metadata == MIRROR_MARK or metadata.startswith(f"{MIRROR_MARK} {WORKER_MARK} ")
+
+    @property
+    def unmarked_metadata(self) -> str:
+        """The metadata without a mirror's mark."""
+        if self.has_mirror_mark:
+            return self.metadata.removeprefix(MIRROR_MARK).lstrip()
+        return self.metadata
+
+
+def is_ordered(commits: Mapping[TopicPartition, Commit]) -> bool:
+    """True if ordered workers have made any of these commits."""
+    return any(commit.metadata.startswith(f"{WORKER_MARK} ") for commit in commits.values())
 
 
 def is_copy(commit: Commit, group: GroupSummary | None) -> bool:
@@ -324,8 +337,10 @@ def is_copy(commit: Commit, group: GroupSummary | None) -> bool:
     A mirror replaces empty metadata by its mark, but programs need any other metadata. Such a copy
     differs from a consumer's commit: it has no leader epoch, and its group has never had a member.
     """
-    if commit.metadata in ("", MIRROR_MARK) or commit.metadata.startswith(SINK_MARK):
-        return commit.metadata == MIRROR_MARK
+    if commit.has_mirror_mark:
+        return True
+    if not commit.metadata or commit.metadata.startswith(SINK_MARK):
+        return False
     return commit.leader_epoch < 0 and (group is None or group.protocol is None)
 
 

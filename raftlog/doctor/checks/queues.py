@@ -8,13 +8,14 @@ from typing import Final, NamedTuple
 
 from raftlog.admin.dead_letter_topics import KEEP_LETTERS, TOPIC_NAME
 from raftlog.admin.retry_topics import retry_prefix
-from raftlog.ids import TopicPartition
+from raftlog.ids import TopicPartition, is_waiting_topic
 from raftlog.pipeline.group_verdict import planned_pause_s
 from raftlog.pipeline.holdups import STILL_S, Presence, is_unusually_long
 from raftlog.pipeline.margins import NIGHTLY_PAUSE_MS_MAX
 from raftlog.pipeline.problems import CAUSES, Cause
 from raftlog.protocol.health_report import QueueReport
 from raftlog.protocol.work_report import EXCEPTION_CHARS_MAX, TopicWork
+from raftlog.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY
 from raftlog.text.display import counted, duration_text, iso_time, printable
 from raftlog.text.shell import shell_command, with_options
 
@@ -103,6 +104,10 @@ def check_dead_letters(facts: Facts) -> Iterator[Finding]:
         if queue.letter_exception:
             which = "The last" if queue.is_count_complete else "One"
             why = f"{which} exception was {_quoted(queue.letter_exception)}."
+        retry_when = "when the cause is fixed: runs them again"
+        if queue.is_ordered:
+            why += f" {OUT_OF_ORDER} {REPLAY}"
+            retry_when = "only if their order does not matter; first prints the exact resets"
         least = "" if queue.is_count_complete else "at least "
         letters = counted(queue.letter_count, "dead letter")
         yield _finding(
@@ -110,7 +115,7 @@ def check_dead_letters(facts: Facts) -> Iterator[Finding]:
             Cause.BAD_RECORDS,
             f"group {queue.group} has {least}{letters} in {topic}",
             f"It has given up these jobs: they were rejected, or failed too often. {why}",
-            Fix(_groups("retry-dead-letters", queue), "when the cause is fixed: runs them again"),
+            Fix(_groups("retry-dead-letters", queue), retry_when),
             Fix(_groups("dismiss-dead-letters", queue), "after a retry: gives up all that remain"),
             *_keep_letters(facts, topic),
             records=queue.letter_count,
@@ -144,6 +149,8 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
                 records=queue.unattended.total(),
                 waited_s=queue.unattended_ms // 1000,
             )
+        if queue.overdue_ms > UNATTENDED_MS_MAX and _pause_s(queue) is None:
+            yield _overdue(queue)
         yield from _failing(facts, queue)
         if (still := _standstill(queue)) and still.is_unusual:
             yield _finding(
@@ -162,9 +169,25 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
         yield from _short_retentions(facts, queue)
 
 
+def _overdue(queue: Queue) -> Finding:
+    advice = "Start a worker."
+    if queue.subscribed:
+        advice = "Its workers are too old for such jobs, or too busy, or their logs have an error."
+    return _finding(
+        queue,
+        Cause.WORKERS_STILL if queue.subscribed else Cause.NO_WORKER,
+        f"the jobs for later of group {queue.group} are overdue by up to "
+        f"{duration_text(queue.overdue_ms / 1000)}",
+        f"They are kept, but only a worker moves them towards their time. {advice}",
+        Fix(_groups("describe", queue), "shows how many wait"),
+        records=queue.later_count,
+        waited_s=queue.overdue_ms // 1000,
+    )
+
+
 def _pause_s(queue: Queue) -> float | None:
     """Return how long ago all workers have ended on purpose, unless a nightly run is overdue."""
-    if queue.subscribed or queue.unattended_ms > NIGHTLY_PAUSE_MS_MAX:
+    if queue.subscribed or max(queue.unattended_ms, queue.overdue_ms) > NIGHTLY_PAUSE_MS_MAX:
         return None
     return planned_pause_s(queue.work)
 
@@ -262,7 +285,9 @@ def _shared_standstill(queue: Queue) -> _Standstill | None:
 
 
 def _topic_work(queue: Queue) -> list[TopicWork]:
-    return [each for report in queue.work for each in report.topics]
+    return [
+        each for report in queue.work for each in report.topics if not is_waiting_topic(each.topic)
+    ]
 
 
 def _exceptions(queue: Queue) -> dict[tuple[TopicPartition, int], str]:
@@ -282,7 +307,7 @@ def _quoted(exception: str) -> str:
 def _held_up(queue: Queue) -> Finding:
     exceptions = _exceptions(queue)
     explained = [key for key, (offset, _) in queue.holdups.items() if (key, offset) in exceptions]
-    key = min(explained or list(queue.holdups))
+    key = (explained or list(queue.holdups))[0]
     offset, problem = queue.holdups[key]
     why = "The logs of its workers have the error."
     if explained:
@@ -298,10 +323,28 @@ def _held_up(queue: Queue) -> Finding:
             shell_command("raftlog", "consume", *with_options([key.topic], *place)),
             "shows the record",
         ),
+        Fix(_skip(queue, key, offset), "only if it can never succeed: makes it a dead letter"),
         partitions=len(queue.holdups),
         partition=str(key),
         offset=offset,
     )
+
+
+def _skip(queue: Queue, key: TopicPartition, offset: int) -> str:
+    place = ("--topic", key.topic, "--partition", key.partition, "--offset", offset)
+    return shell_command("raftlog", "groups", "skip-record", *with_options([queue.group], *place))
+
+
+def waiting_partition_notes(facts: Facts) -> Iterator[str]:
+    for queue in facts.queues or ():
+        if queue.due_records:
+            key, (offset, due_ms) = max(queue.due_records.items(), key=lambda item: item[1][1])
+            yield printable(
+                f"group {queue.group} waits on purpose in "
+                f"{some(sorted(queue.due_records), 'partition')}, for up to "
+                f"{duration_text(max(0, due_ms - queue.now_ms) / 1000)}; "
+                f"`{_skip(queue, key, offset)}` gives up the record that is due last"
+            )
 
 
 def _full_window(facts: Facts, queue: Queue) -> Iterator[Finding]:

@@ -64,7 +64,7 @@ class CommonPoint:
             capture = table.capture
             if not self._read_table(table, progress, bytes_max):
                 awaited = _transaction_in(table, table.capture or capture)
-            bytes_max -= table.content.table.nbytes
+            bytes_max -= table.content.rows.size_bytes
         self.progress = progress
         for table in self._tables:
             if what := table.awaited:

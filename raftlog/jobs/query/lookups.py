@@ -69,7 +69,9 @@ class Lookups:
         self._versions = versions
         for table in self.tables if is_changed else ():
             self._query.use_meanings(table.topic.name, table.content.meanings)
-            self._query.use_table(table.topic.name, table.rows, table.content.usual_types)
+            self._query.use_table(
+                table.topic.name, table.content.rows, table.schema, table.content.usual_types
+            )
         is_changed |= self._query.refresh_files()
         problems = [self._query.file_problem, *(table.find_problem() for table in self.tables)]
         if any(problems) and not self.problems:

@@ -54,6 +54,14 @@ class ShareSession:
     places: frozenset[SharePlace] = field(default_factory=frozenset)
 
 
+class Claim(NamedTuple):
+    """A record that the member still works on, with the values of its delivery."""
+
+    offset: int
+    delivery_count: int
+    log_epoch: int
+
+
 class Answer(NamedTuple):
     """The answer for each partition, or the `failure` of the request, which ends the session."""
 
@@ -71,6 +79,7 @@ class ShareSessions:
         """Raises Unreachable if no bootstrap server accepts a connection."""
         self._group = group
         self.is_planned_end = False  # If True, `close` tells the brokers that nothing has failed.
+        self.may_reclaim = False  # If True, new leaders reserve running jobs for `claim`.
         self._broker_threads = BrokerThreads(session)
         self.wake = self._broker_threads.wake
         self.leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
@@ -156,13 +165,14 @@ class ShareSessions:
         added: Acknowledgements = dict.fromkeys(sorted(places - sent), ())
         forgotten = grouped(sent - session.places)
         fields = {
+            "may_reclaim": self.may_reclaim,
             "max_wait": wait_ms,
             "min_bytes": 1,
             "max_bytes": ANSWER_BYTES_MAX,
             "max_records": count,
             "batch_size": count,
             "share_acquire_mode": RECORD_LIMIT if is_strict else 0,
-            "topics": _by_topic({**added, **acknowledgements}),
+            "topics": by_topic({**added, **acknowledgements}),
             "forgotten_topics_data": [
                 {"topic_id": topic_id, "partitions": numbers}
                 for topic_id, numbers in forgotten.items()
@@ -170,10 +180,16 @@ class ShareSessions:
         }
         self._ask(address, ApiKey.SHARE_FETCH, fields)
 
+    def claim(self, address: Address, claims: Mapping[SharePlace, Sequence[Claim]]) -> None:
+        """Send a ShareFetch that asks for no records, but for the locks of running jobs."""
+        session = self._sessions[address]
+        session.places = session.places.union(claims) if session.epoch else frozenset(claims)
+        self._ask(address, ApiKey.SHARE_FETCH, claim_fields(claims))
+
     def acknowledge(self, address: Address, acknowledgements: Acknowledgements) -> None:
         """Send a ShareAcknowledge, which may also renew locks."""
         kinds = {each.kind for batches in acknowledgements.values() for each in batches}
-        fields = {"topics": _by_topic(acknowledgements), "is_renew_ack": RENEWED in kinds}
+        fields = {"topics": by_topic(acknowledgements), "is_renew_ack": RENEWED in kinds}
         self._ask(address, ApiKey.SHARE_ACKNOWLEDGE, fields)
 
     def _ask(self, address: Address, api_key: int, fields: dict[str, Any]) -> None:
@@ -226,7 +242,27 @@ class ShareSessions:
         return Refused(item.error_code, f"{key.topic}: {problem}")
 
 
-def _by_topic(acknowledgements: Acknowledgements) -> list[dict[str, Any]]:
+def claim_fields(claims: Mapping[SharePlace, Sequence[Claim]]) -> dict[str, Any]:
+    topics = grouped(
+        (
+            topic_id,
+            {
+                "partition_index": number,
+                "acknowledgement_batches": [],
+                "claims": [each._asdict() for each in claimed],
+            },
+        )
+        for (topic_id, number), claimed in claims.items()
+    )
+    return {
+        **dict.fromkeys(("max_wait", "min_bytes", "max_bytes", "max_records", "batch_size"), 0),
+        "may_reclaim": True,
+        "topics": [{"topic_id": key, "partitions": each} for key, each in topics.items()],
+        "forgotten_topics_data": [],
+    }
+
+
+def by_topic(acknowledgements: Acknowledgements) -> list[dict[str, Any]]:
     topics: dict[Any, list[dict[str, Any]]] = defaultdict(list)
     for (topic_id, number), ranges in acknowledgements.items():
         batches = [

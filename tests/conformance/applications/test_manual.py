@@ -297,6 +297,7 @@ def test_the_work_queue(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> No
         if language == "sh":
             assert run([*shlex.split(command)[1:], "--timeout", str(WAIT_S)]) == 0
     run_example(guide, "admin = ", cluster, names)
+    run_example(guide, "not_before", cluster, names)
     names["admin"].close()
     run_example(guide, "threads=8", cluster, names)
     run_example(guide, "test_billing", cluster, names)
@@ -310,9 +311,9 @@ def test_the_ordered_worker(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
     with raftlog.Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         admin.create_topic("events")
-        admin.produce("events", ["on"])
+        admin.produce("events", [{"state": "on"}])
     names = {"apply": lambda _: signal.raise_signal(signal.SIGTERM), "raftlog": raftlog}
-    run_example(guide, "ordered=True", cluster, names)
+    run_example(guide, "ordered=True", cluster, {**names, "Event": dict})
     assert cluster.committed("devices") == {("events", 0): 1}
 
 
