@@ -39,7 +39,8 @@ CREATE TABLE t (
     grades grade[], codes char(4)[], opens time, took interval, price numeric, amount numeric,
     net numeric(10,2), cash money, host inet,
     title text COLLATE "en-x-icu", zoned timetz DEFAULT '10:00+02',
-    token uuid DEFAULT 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'
+    token uuid DEFAULT 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11', ratio real DEFAULT 0.1,
+    doc jsonb, due date DEFAULT '2026-02-03'
 );
 INSERT INTO t VALUES
     (1, 'paid', 'paid', 'a_b', 'Bo@x', 'high', '{high,low}', '{a,b}', '09:00', '10 days',
@@ -47,7 +48,8 @@ INSERT INTO t VALUES
     (2, 'open', 'paid', 'open', 'bo@X', 'low', '{mid}', '{c}', '10:30:01.5', '2 days -1.5 sec',
         1000, 250.5, 4.02, 2, '9.0.0.1'),
     (3, 'paid', 'new', NULL, 'al@x', 'mid', '{low}', '{}', '23:00', '240 hours',
-        0.125, 8, 1.14, 5, '9.0.0.2')
+        0.125, 8, 1.14, 5, '9.0.0.2');
+UPDATE t SET doc = jsonb_build_object('in', array[1, 2], 'n', id * 4)
 """
 EQUAL = (
     "select id, code, mail, rank, price from {t} order by id desc",
@@ -83,6 +85,12 @@ EQUAL = (
     "select rank::text, token = 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11' from {t} order by rank",
     "select string_agg(distinct code, ',' order by code), extract(epoch from sum(took * id)), "
     'min(title collate "C") from {t}',
+    """select doc = '{{"in":[1,2],"n":4}}', (doc->'in') = '[1, 2]', host = '10.0.0.1/32', """
+    "token = 'a0eebc999c0b4ef8bb6d6bb9bd380a11', host::text from {t} order by id",
+    "select count(distinct code) from (select code from {t} union all select 'paid') u",
+    "select ratio = 0.1, ratio > 0.1, ratio = '0.1', ratio in (0.1, 0.2) from {t}",
+    "select concat(id > 1, note is null), 'a' || (id > 1), substr(note, id - 3, 5), "
+    "substr(note, length(note) - 4) from {t} order by id",
 )
 # PostgreSQL needs these casts, and DuckDB does not.
 AS_TEXT = (
@@ -90,6 +98,7 @@ AS_TEXT = (
     "select rank::text from {t} union all select 'total' order by 1",
     "select case when id = 1 then opens::text else 'closed' end from {t} order by 1",
 )
+MARK = "<|(?<!-)>"
 # The column that the warning names, and a query. The warning's spelling replaces the part in <>.
 WARNED = (
     ("id", "select <id / 2> from {t} order by id"),
@@ -116,6 +125,9 @@ WARNED = (
     ("id", "select round(<avg(id * id)>, 2) from {t}"),
     ("net", "select percentile_cont(0.5) within group (order by <net>) from {t}"),
     ("codes", "select <array_length(codes, 1)> from {t} order by id"),
+    ("note", "select <substr(note, -1, 3)> from {t} order by id"),
+    ("code", "select count(*) from (select <code> from {t} union select 'paid') u"),
+    ("doc", "select id from (select id, doc->'n' n from {t}) u order by <n>"),
     ("note", "select note similar to 'a%' from {t}"),
     ("title", "select min(split_part(title::text, ' ', 1)) from {t}"),
     ("title", "select min(title) from {t}"),
@@ -145,11 +157,11 @@ def test_a_query_is_equal_or_warned(pipeline: Pipeline) -> None:
         pairs = [(text, text) for text in EQUAL]
         pairs += [(text, text.replace("::text", "")) for text in AS_TEXT]
         for column, marked in WARNED:
-            text = re.sub("[<>]", "", marked)
+            text = re.sub(MARK, "", marked)
             (warning,) = ours(text)[1]
             assert warning.startswith(column)
             if text != marked:
-                before, _, after = re.split("[<>]", marked)
+                before, _, after = re.split(MARK, marked)
                 pairs.append((text, before + warning.split("`")[-2] + after))
         wrong = []
         for text, spelled in pairs:
@@ -234,6 +246,22 @@ def test_a_stored_view_keeps_its_keys_until_the_change_is_accepted(pipeline: Pip
     assert run() == ("PAID  ", True)
     assert run("--accept-change") == ("PAID", False)
     assert run() == ("PAID", False)
+
+
+def test_a_truncated_date_is_warned_of_outside_utc(pipeline: Pipeline) -> None:
+    pipeline.database.run(SCHEMA)
+    pipeline.capture("t")
+
+    def is_warned(target: str, zone: str, cast: str = "") -> bool:
+        text = f"select id, date_trunc('month', due){cast} began from t"
+        options = ["--into", target, "--key", "id", "--time-zone", zone]
+        options += ["--latest-rows", pipeline.topic("t")]
+        _, said = run_here("sql", text, "-b", pipeline.servers, "--until-end", *options)
+        return "date_trunc" in said
+
+    assert is_warned("months_local", "Europe/Berlin")
+    assert not is_warned("months_cast", "Europe/Berlin", "::date")
+    assert not is_warned("months_utc", "UTC")
 
 
 def test_a_lookup_ignores_padding_and_case(pipeline: Pipeline) -> None:

@@ -19,6 +19,7 @@ from .layout import ChangeLayout
 from .open_decimals import is_open
 
 OTHER: Final = "other"  # A type that is held as text, and whose rules DuckDB does not have.
+UNSORTABLE: Final = (OTHER, "jsonb", "inet", "cidr", "macaddr")  # DuckDB lacks their order.
 LIKE_TEXT: Final = ("text", "varchar", "uuid")
 NAMES: Final = {
     **dict.fromkeys(kinds.INTEGER_DIGITS, "integer"),
@@ -30,6 +31,7 @@ NAMES: Final = {
         name: name
         for name in ("numeric", "money", "date", "interval", "citext", "boolean", "bytea", "uuid")
     },
+    **{name: name for name in UNSORTABLE},
     "character varying": "varchar",
     kinds.TIME: "time",
     "time with time zone": "timetz",
@@ -45,11 +47,13 @@ class Meaning(UsualType):
     # The length of a `char`, or the digits that a `numeric` needs after the point.
     size: int = 0
     is_padded: bool = False  # True for a `numeric` whose decimal type has more digits than that.
+    is_uneven: bool = False  # True for a `char` that a UNION has mixed with unpadded literals.
     labels: tuple[str, ...] = ()  # An enum's values, in their order.
     new_labels: tuple[str, ...] = ()  # Rows can have a value seconds before the definition does.
     collation: str = ""
     has_nulls: bool = False
     is_bigint: bool = False  # Unlike that of smaller integers, its sum is a `numeric`.
+    is_real: bool = False  # A `real` is held as the double with the same decimal digits.
 
 
 Meanings: TypeAlias = Mapping[Place, Meaning]
@@ -73,6 +77,7 @@ def meanings_of(
         before = earlier.get(place, meaning)
         meaning.has_nulls = before.has_nulls or values.null_count > 0
         meaning.collation = source.collation
+        meaning.is_real = base == "real"
         meaning.is_bigint = base == kinds.BIGINT
         meaning.is_text = values.type == pa.string() and meaning.name not in LIKE_TEXT
         if pa.types.is_decimal(values.type):

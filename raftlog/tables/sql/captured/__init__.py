@@ -1,10 +1,14 @@
 """Gives captured columns the meaning that they have in PostgreSQL, or warns. Start in queries.py.
 
 Columns keep their types. Only the expressions that need it get a conversion.
+A conversion is a template of SQL, in which `_0`, `_1` and so on stand for the operands.
+The tracer carries a `Usual` for each expression. Here that maps `()` to the `Meaning` of the value
+itself, and `(ITEM,)` to that of an array's items. It is empty if nothing is known.
 
 queries.py      follows the columns through a query, with the tracer of ../tracing.py
 expressions.py  finds what each expression does with them
 texts.py        compares and converts the types that are held as text
+literals.py     spells compared literals as PostgreSQL prints them
 numbers.py      multiplies numerics, and warns of arithmetic that differs
 editor.py       what these share: the syntax trees and the warnings
 """

@@ -34,9 +34,15 @@ TO_TEXT: Final = re.compile(
 )
 KEEPING_SCALE: Final = re.compile(r"[-+%&|]|//|<<|>>|mod|abs|sum|gcd|lcm|generate_series")
 # These can give null although no argument is null.
-GIVING_NULL: Final = re.compile(r"nullif|lag|lead|nth_value|->>?|stddev(_samp)?|var(iance|_samp)")
-# The result of an operator, by the types of its operands.
-TIME_RESULTS: Final[Mapping[tuple[str, ...], str]] = {
+GIVING_NULL: Final = re.compile(r"nullif|lag|lead|nth_value|->>|stddev(_samp)?|var(iance|_samp)")
+TRUNCATED_DATE: Final = "truncated date"  # This timestamp has a time zone only in PostgreSQL.
+# The result of a call, by the types of its operands. A quoted literal has the type "".
+RESULTS: Final[Mapping[tuple[str, ...], str]] = {
+    ("bool_and", "boolean"): "boolean",
+    ("bool_or", "boolean"): "boolean",
+    ("date_trunc", "", "date"): TRUNCATED_DATE,
+    ("+", TRUNCATED_DATE, "interval"): TRUNCATED_DATE,
+    ("-", TRUNCATED_DATE, "interval"): TRUNCATED_DATE,
     ("-", "date", "date"): "integer",
     ("+", "date", "integer"): "date",
     ("-", "date", "integer"): "date",
@@ -48,7 +54,14 @@ INEXACT: Final = re.compile(r"pow(er)?|\^|sqrt|exp|ln|log(10)?|stddev\w*|var(ian
 CAST_NAMES: Final = {
     **dict.fromkeys(("smallint", "integer", "bigint", "int", "int2", "int4", "int8"), "integer"),
     **dict.fromkeys(("varchar", "text"), "text"),
-    **{name: name for name in (*texts.TIMES, "date", "timestamp", "double")},
+    **{name: name for name in (*texts.TIMES, "date", "timestamp", "double", "boolean")},
+    "float": "double",
+}
+CONDITION: Final = re.compile(r"(COMPARE|CONJUNCTION)_\w+|OPERATOR_(NOT|IS_\w+)")
+# PostgreSQL's `substr`, by the number of arguments. A start below 1 lies before the text.
+SUBSTRINGS: Final = {
+    2: "substr(_0, if(_1 < 1, 1, _1))",
+    3: "substr(_0, if(_1 < 1, 1, _1), if(_1 < 1, if(_1 + _2 < 1, 0, _1 + _2 - 1), _2))",
 }
 INTERVAL_PARTS: Final = (
     "year(_0) * 12 + month(_0)",
@@ -97,16 +110,22 @@ class Expressions:
             return with_nulls(inside(values[0].usual, ITEM))
         if kind in ("ARRAY_SLICE", "OPERATOR_TRY"):
             return values[0].usual
+        if kind == "LAMBDA" and values[0].meaning.name == "jsonb":  # DuckDB parses `->` as this.
+            return with_nulls(derived(Meaning("jsonb"), values))
         if kind == "COLLATE":
             return derived(replace(values[0].meaning, collation=""), values)
         if node["class"] == "CAST":
             return self._cast(node, values[0])
         if kind.startswith("COMPARE_"):
             texts.compare(self._editor, values, is_ordered=kind not in EQUALITIES)
+            is_list = kind.endswith("_IN") and len(values) > 2
+            if not is_list:  # PostgreSQL gives the column's type to the items of a list.
+                numbers.compare_reals(self._editor, values)
         keeps_nulls = not kind.endswith(("_NULL", "DISTINCT_FROM"))
-        if keeps_nulls and any(each.meaning.has_nulls for each in values):
-            return derived(Meaning(""), values)
-        return {}
+        has_nulls = keeps_nulls and any(each.meaning.has_nulls for each in values)
+        if CONDITION.fullmatch(kind):
+            return with_nulls(derived(Meaning("boolean"), values), has_nulls=has_nulls)
+        return derived(Meaning(""), values) if has_nulls else {}
 
     def sort_keys(self, order: Node, expression: Node, usual: Usual) -> list[Node]:
         key = Value(deepcopy(expression) | {"alias": ""}, usual)
@@ -140,6 +159,8 @@ class Expressions:
         if meaning.name in numbers.EXACT:
             quoted = [each.meaning for each in values if constant_of(each.node, "STRING")]
             meaning = numbers.common_number([*meanings, *quoted])
+        elif meaning.is_real:
+            meaning = replace(meaning, is_real=numbers.stays_real(meanings))
         elif meaning.name == "char" and len(values) > 1:
             meaning = replace(meaning, size=0)
         return derived(texts.with_new_labels(meaning, meanings), values)
@@ -162,6 +183,8 @@ class Expressions:
         elif meaning.name == "text" and sizes:
             spelling = f"left({self._trees.text_of(value.node)}::text, {sizes[0]})"
             editor.warn([value], "a cast does not shorten text", spelling)
+        elif meaning.name == "text" and own.name == "inet":
+            editor.wrap(value, texts.INET_AS_TEXT)
         elif meaning.name == "text":
             self._warn_of_printing(value)
         texts.as_argument(editor, value)
@@ -186,6 +209,7 @@ class Expressions:
         item = Value(selected["select_list"][0], columns[0].usual if len(columns) == 1 else {})
         is_ordered = node["comparison_type"] not in EQUALITIES
         texts.compare(self._editor, [outer, item], is_ordered=is_ordered)
+        numbers.compare_reals(self._editor, [outer, item])
         if item.node["class"] != "COLUMN_REF":
             selected["from_table"]["subquery"]["node"] = query
             node["subquery"]["node"] = selected
@@ -279,6 +303,7 @@ class Expressions:
         if function in ("list", "array_agg", "list_value"):
             return below(ITEM, self._choice(values))
         if function in ("row", "struct_pack"):
+            # Fields are not followed. A place that nothing unpacks keeps them for the warnings.
             fields = tuple(meanings_in(each.usual for each in values))
             return {(ITEM, ITEM): fields} if fields else {}
         return inside(first.usual, ITEM) if function == "unnest" else None
@@ -300,6 +325,8 @@ class Expressions:
         if function.startswith("concat") or function == "||":
             for value in values:
                 self._warn_of_printing(value)
+                if function != "||" and value.meaning.name == "boolean" and value.meaning.columns:
+                    editor.wrap(value, "left(_0::text, 1)")  # PostgreSQL prints `t` or `f`.
         if OF_PADDED.fullmatch(function) or OF_WHOLE_VALUE.fullmatch(function):
             return values
         if function not in (*OF_WHOLE_LIST, "array_to_string", "cardinality"):
@@ -344,7 +371,7 @@ class Expressions:
         names = [each.name for each in meanings]
         if COUNTING.fullmatch(function):
             return Meaning("integer")
-        if result := TIME_RESULTS.get((function, *names)):
+        if result := RESULTS.get((function, *names)):
             if result == "date" and meanings[1].columns and values[1].node["class"] != "CAST":
                 self._editor.wrap(values[1], "_0::int")  # DuckDB adds no bigint to a date.
             return Meaning(result)
@@ -352,6 +379,14 @@ class Expressions:
             return Meaning("interval")
         if function == "avg" and names == ["integer"]:
             return Meaning(MEAN)
+        if LIKE.fullmatch(function):
+            return Meaning("boolean")
+        if (
+            function in ("substr", "substring")
+            and meanings[0].columns
+            and len(values) in SUBSTRINGS
+        ):
+            self._substring(node, values)
         if TO_TEXT.fullmatch(function):
             return Meaning("text", collation=max(each.collation for each in meanings))
         if function == "-" and names == ["time", "time"]:
@@ -372,6 +407,17 @@ class Expressions:
             digits = constant_of(values[1].node, "INTEGER") if len(values) > 1 else "0"
             return Meaning("numeric", size=max(int(digits), 0)) if digits else meanings[0]
         return Meaning("")
+
+    def _substring(self, node: Node, values: list[Value]) -> None:
+        """Convert a computed start. A negative literal may be meant as in DuckDB, so it stays."""
+        template = SUBSTRINGS[len(values)]
+        start = values[1].node
+        if re.fullmatch(r"\(?-\(?[0-9]+\)*", self._trees.text_of(start)):
+            call = self._trees.expression(template, *(each.node for each in values))
+            problem = "a negative start counts from the end, like `right`"
+            self._editor.warn(values, problem, self._trees.text_of(call))
+        elif start["type"] != "VALUE_CONSTANT":
+            self._editor.replace(node, template, *values)
 
     def _sum_intervals(self, node: Node, usual: Usual) -> None:
         """DuckDB has no such sum. PostgreSQL adds months, days and the time separately."""

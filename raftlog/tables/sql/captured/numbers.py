@@ -10,7 +10,7 @@ from typing import Final
 
 from ...changes.meanings import Meaning
 from ...changes.open_decimals import OPEN_SCALE
-from ...query_uses import Node
+from ...query_uses import Node, constant_of
 from .editor import Editor, Value
 
 EXACT: Final = ("integer", "numeric", "money")  # A result has the last type among its operands.
@@ -29,6 +29,23 @@ def common_number(meanings: Sequence[Meaning]) -> Meaning:
         is_padded=any(each.is_padded for each in meanings),
         is_bigint=any(each.is_bigint for each in meanings),
     )
+
+
+def compare_reals(editor: Editor, values: Sequence[Value]) -> None:
+    """PostgreSQL widens a `real` to compare it with other numbers, so its 0.1 is above 0.1."""
+    if any(
+        each.meaning.name in ("numeric", "double") or constant_of(each.node, "NUMERIC")
+        for each in values
+        if not each.meaning.is_real
+    ):
+        for value in values:
+            if value.meaning.is_real:
+                editor.wrap(value, "_0::float::double")
+
+
+def stays_real(meanings: Sequence[Meaning]) -> bool:
+    """True if a choice between a `real` and these values is a `real`."""
+    return all(each.is_real or each.name in EXACT for each in meanings)
 
 
 def multiply(editor: Editor, node: Node, values: Sequence[Value]) -> Meaning:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import duckdb
@@ -17,7 +18,7 @@ from ..tracing import Tracer
 from ..tree import Trees
 from . import numbers, texts
 from .editor import Editor, Value, columns_in, derived, meaning_of, meanings_in, with_nulls
-from .expressions import Expressions
+from .expressions import TRUNCATED_DATE, Expressions
 
 
 class Captured(NamedTuple):
@@ -68,7 +69,7 @@ def with_meanings(
 def _traced(
     database: Any, text: str, captured: Captured, tables: Mapping[str, Sequence[Column]]
 ) -> tuple[Editor, str]:
-    """Each round that fails leaves out more columns."""
+    """Return the edited query. If columns can't be followed, start again without their meanings."""
     meanings = {name.lower(): each for name, each in captured.meanings.items()}
     special = {at[0] for table in meanings.values() for at, each in table.items() if each.is_text}
     lost: set[str] = set()
@@ -80,7 +81,8 @@ def _traced(
         editor = Editor(Trees(database))
         query = editor.trees.query(text)
         try:
-            _Tracer(database, editor).query(query, Scope(columns))
+            for result in _Tracer(database, editor).query(query, Scope(columns)):
+                _warn_of_zone(database, editor, Value(query, result.usual))
         except Untraceable as problem:
             if names := set(columns_in([{(): tuple(problem.sources)}])) - lost:
                 lost |= names
@@ -90,6 +92,17 @@ def _traced(
         if lost & special:
             editor.warnings.append(_unconverted(lost & special))
         return editor, editor.trees.text_of_query(query) if editor.converted else text
+
+
+def _warn_of_zone(database: Any, editor: Editor, result: Value) -> None:
+    """Only a result needs this warning. Within a query, DuckDB takes the value as local time."""
+    if result.meaning.name != TRUNCATED_DATE or not result.meaning.columns:
+        return
+    ((zone,),) = database.execute("select current_setting('TimeZone')").fetchall()
+    if zone.removeprefix("Etc/") not in ("UTC", "GMT"):
+        problem = "`date_trunc` of a date has no time zone"
+        advice = "add `::date` for the day, or `::timestamptz` for PostgreSQL's answer"
+        editor.warn([result], f"{problem}; {advice}")
 
 
 def _unconverted(columns: set[str]) -> str:
@@ -150,11 +163,13 @@ class _Tracer(Tracer):
             usual = next((each.usual for each in same if columns_in([each.usual])), same[0].usual)
             own = meaning_of(usual)
             forms = {(each.name, each.size, each.is_text) for each in meanings if each.name}
-            if own.name in numbers.EXACT:
+            if own.name in numbers.EXACT or (own.is_real and not numbers.stays_real(meanings)):
                 usual = derived(numbers.common_number(meanings), values)
             elif len(forms) > 1 and any(each.is_text for each in meanings):
                 problem = "the parts of the query have different types; cast them to one"
                 self._editor.warn(values, problem)
+            elif own.name == "char" and any(texts.lacks_padding(own, each) for each in values):
+                usual = derived(replace(own, is_uneven=True), values)
             elif () in usual:
                 usual = derived(texts.with_new_labels(own, meanings), values)
             if texts.has_other_text(own, values):

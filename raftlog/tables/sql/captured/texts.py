@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from ...changes.meanings import OTHER, Meaning
+from ...changes.meanings import UNSORTABLE, Meaning
 from ...query_uses import constant_of
 from ..text import quoted_string
+from . import literals
 from .editor import Editor, Value, derived, meanings_in
 
 TIMES: Final = ("time", "timetz", "interval")
@@ -22,6 +23,8 @@ TEMPLATES: Final = {
     "interval": r"regexp_replace(_0, '^P(.+)Y(.+)M(.+)DT(.+)H(.+)M(.+)S$', "
     r"'\1 years \2 months \3 days \4 hours \5 minutes \6 seconds')::interval",
 }
+# A cast to text shows the mask of a single address, which its events leave out.
+INET_AS_TEXT: Final = "_0 || if(contains(_0, '/'), '', if(contains(_0, ':'), '/128', '/32'))"
 # Equal values of these types can have several spellings. The expressions give them one.
 GROUP_KEYS: Final = {"citext": "lower({})", "interval": "extract(epoch from {})"}
 
@@ -40,6 +43,7 @@ def needs_keys(meanings: Sequence[Meaning]) -> bool:
     """True if equal values of these columns may have different texts."""
     names = {each.name for each in meanings if each.is_text} & TEMPLATES.keys()
     are_alike = len({(each.name, each.size, each.is_text) for each in meanings}) == 1
+    are_alike &= not any(each.is_uneven for each in meanings)
     return bool(names & GROUP_KEYS.keys() if are_alike else names)
 
 
@@ -52,7 +56,8 @@ def has_other_text(own: Meaning, values: Sequence[Value]) -> bool:
     def fits(value: Value) -> bool:
         literal = constant_of(value.node, "STRING")
         if literal is not None:
-            return literal in own.labels if own.labels else any(map(str.isdigit, literal))
+            labels = (*own.labels, *own.new_labels)
+            return literal in labels if labels else any(map(str.isdigit, literal))
         return value.meaning.name in (own.name, "")
 
     return own.is_text and own.name in ("enum", *TIMES) and not all(map(fits, values))
@@ -69,9 +74,12 @@ def compare(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> Non
     meanings = [each.meaning for each in values]
     warn_of_text(editor, values, is_ordered=is_ordered)
     names = {each.name for each in meanings}
-    for value in values if "uuid" in names else ():
-        if any(map(str.isupper, constant_of(value.node, "STRING") or "")):
-            editor.replace(value.node, "lower(_0)", value, *values)
+    literals.respell(editor, values)
+    if any(each.name == "jsonb" and not each.is_text for each in meanings):
+        # DuckDB's `->` leaves out the spaces that PostgreSQL prints.
+        for value in values:
+            if value.meaning.is_text or " " in (constant_of(value.node, "STRING") or ""):
+                editor.replace(value.node, "json(_0)", value, *values)
     own = next((each for each in meanings if key_of(each) != "_0"), None)
     if own is None or not (is_ordered or needs_keys(meanings)):
         return
@@ -101,10 +109,14 @@ def warn_of_text(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -
     for value in values:
         names = {each.name for each in meanings_in([value.usual]) if each.is_text}
         if not is_ordered:
-            names -= {"enum", OTHER}
+            names -= {"enum", *UNSORTABLE}
         if names and () not in value.usual:
             editor.warn([value], "the items are text here, unlike in PostgreSQL; unnest them first")
-        elif OTHER in names:
+        elif is_ordered and value.meaning.name == "jsonb":
+            key = editor.trees.text_of(value.node)
+            advice = f"use `->>` for strings, and for numbers `{key}::numeric(38,12)`"
+            editor.warn([value], f"JSON sorts as text; {advice}")
+        elif names.intersection(UNSORTABLE):
             editor.warn([value], "the values sort as text, and not by their type in PostgreSQL")
         elif is_ordered and (collation := value.meaning.collation):
             problem = f"text sorts by code points, and not by the collation {collation}"
@@ -113,10 +125,19 @@ def warn_of_text(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -
             editor.warn([value], "a new label sorts last until the capture has published its place")
 
 
+def lacks_padding(own: Meaning, value: Value) -> bool:
+    """True if a part of a UNION of `char` has a literal that is shorter than the column."""
+    literal = constant_of(value.node, "STRING")
+    return value.meaning.is_uneven or (literal is not None and len(literal) < own.size)
+
+
 def warn_of_groups(editor: Editor, value: Value) -> None:
     """Warn of a key of GROUP BY or the like. PostgreSQL would show any one of its spellings."""
     for meaning in meanings_in([value.usual]):
-        if meaning.is_text and meaning.name in GROUP_KEYS:
+        if meaning.is_uneven:
+            problem = "a padded value differs from the same literal"
+            editor.warn([value], problem, f"{meaning.columns[0]}::text")
+        elif meaning.is_text and meaning.name in GROUP_KEYS:
             problem = f"equal values of {meaning.name} stay apart if their spelling differs"
             spelling = GROUP_KEYS[meaning.name].format(meaning.columns[0])
             editor.warn([value], problem, spelling if () in value.usual else "")
