@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import inspect
 import operator
 from collections.abc import Callable
 from typing import Any, Final
@@ -17,11 +18,12 @@ CALLBACKS: Final = ("OnError", "OnProgress", "Callable")
 INTEGER_BITS_MAX: Final = 10_000  # Python refuses to print much larger numbers, even in an error.
 
 
-def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
+def with_checks(method: Callable[..., Any], prepare: Callable[[Any], None]) -> Callable[..., Any]:
     """Wrap a method so that it raises InvalidArgument for an invalid flag or callback.
 
     A flag must be a bool, because `unclean="false"` would otherwise count as true. A callback must
     be callable, because it would otherwise fail only after the change is made.
+    Each call first passes its `self` to `prepare`.
     """
     flags = {name for name, annotation in method.__annotations__.items() if annotation == "bool"}
     callbacks = {
@@ -32,6 +34,9 @@ def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(method)
     def call(*args: Any, **keywords: Any) -> Any:
+        prepare(args[0])
+        if not keywords:
+            return method(*map(plain_integer, args))
         for name, value in keywords.items():
             if name in flags and not isinstance(value, bool):
                 raise InvalidArgument(f"{name} must be True or False, not {type(value).__name__}")
@@ -42,7 +47,12 @@ def with_checks(method: Callable[..., Any]) -> Callable[..., Any]:
             **{name: plain_integer(value) for name, value in keywords.items()},
         )
 
-    return call
+    @functools.wraps(method)
+    async def awaited_call(*args: Any, **keywords: Any) -> Any:
+        return await call(*args, **keywords)
+
+    # Mocks and frameworks ask whether a method is a coroutine function.
+    return awaited_call if inspect.iscoroutinefunction(method) else call
 
 
 def plain_integer(value: object) -> object:

@@ -187,10 +187,17 @@ class Queue:
     # The jobs in each topic that no worker reads, and the age of the oldest.
     unattended: Counter[str] = field(default_factory=Counter)
     unattended_ms: int = 0
+    # How long ago a worker should have moved the first job for later.
+    overdue_ms: int = 0
+    later_count: int = 0
     # The unfinished offsets that were deleted from those topics.
     deleted: Counter[str] = field(default_factory=Counter)
     # The offset and the problem of each record that holds up an ordered worker's partition.
+    # The record with the most failures comes first.
     holdups: Mapping[TopicPartition, tuple[int, str]] = field(default_factory=dict)
+    # The offset and the due time of each record for which such a partition waits on purpose.
+    due_records: Mapping[TopicPartition, tuple[int, int]] = field(default_factory=dict)
+    is_ordered: bool = False
     # What the ordered workers that run say about their other partitions.
     presences: Mapping[TopicPartition, Presence] = field(default_factory=dict)
     subscribed: Collection[str] = ()  # The topics that the members of a share group read.

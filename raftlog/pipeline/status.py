@@ -263,6 +263,7 @@ def decode(name: str, record: Record) -> JobStatus | None:
         links=_links(fields.get("links")),
         origin=_text(fields.get("origin")),
         query=_text(fields.get("query")),
+        computes=_text(fields.get("computes")),
         target=_text(fields.get("target")),
         last_error_ms=int(_number(fields.get("last_error_ms")) or 0) or None,
         run=_converted(fields.get("run"), Run) or Run(),

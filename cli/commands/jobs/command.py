@@ -106,6 +106,7 @@ def describe(
         "cluster": job.run.cluster,
         "source": job.destination.topics if job.destination else job.origin,
         "target": job.destination and f"{label_of(job.destination)} ({job.destination.format})",
+        "computes": job.computes,
         "lag_records": job.lag_records,
         "behind_by": time_span(job.lag_s),
         "margin": time_span(job.retention_left_s)

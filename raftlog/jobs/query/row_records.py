@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -22,6 +22,8 @@ from .output import WRITTEN_COLUMNS
 ENCODING_HEADERS: Final = ("raftlog.", header_of("key"), header_of("value"))
 NULL_KEY: Final = rb"\N"  # A compacted topic needs a key, also for a total and for the null group.
 EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
+
+KeysAndValues: TypeAlias = tuple[list[bytes], list[bytes | None]]
 
 
 class RowRecords:
@@ -53,22 +55,30 @@ class RowRecords:
         """Return the records for the rows of one window. Their keys begin with its start."""
         return list(self._records_of(rows, (WINDOW_START, *self._key), ()))
 
-    def of_view(self, rows: pa.Table) -> list[Record]:
-        """Return the records for rows of a view. Without --key, they keep a column `_key`."""
+    def of_view(self, rows: pa.Table) -> KeysAndValues:
+        """Encode rows of a view. Without --key, they keep a column `_key`."""
         self.headers = []  # The types of a view change without a new start.
-        records = self._records_of(rows, self._key, (KEY,))
-        return [each._replace(key=NULL_KEY) if each.key is None else each for each in records]
+        keys, values = self._prepared(rows, self._key, (KEY,)).keys_and_values()
+        return [NULL_KEY if key is None else key for key in keys], values
 
     def _records_of(
         self, rows: pa.Table, key: Sequence[str], own: Collection[str]
     ) -> Iterator[Record]:
-        """Yield the records for rows.
+        if not len(rows):
+            return
+        for record in self._prepared(rows, key, own).records():
+            if record.headers:
+                kept = [each for each in record.headers if not each[0].startswith(ENCODING_HEADERS)]
+                yield record._replace(headers=kept)
+            else:
+                yield record
+
+    def _prepared(self, rows: pa.Table, key: Sequence[str], own: Collection[str]) -> Rows:
+        """Choose the columns to write, and set the `headers`.
 
         `own` names the columns such as `_key` that become parts of a record. The others that every
         topic has are left out.
         """
-        if not len(rows):
-            return
         names = [name for name in rows.schema.names if name not in OF_RECORD]
         is_whole = (
             self._is_text and names == [VALUE] and rows[VALUE].type in (pa.string(), pa.binary())
@@ -81,9 +91,4 @@ class RowRecords:
             field = rows.schema.field(VALUE).with_metadata({WHOLE_VALUE: "true"})
             rows = rows.set_column(rows.schema.get_field_index(VALUE), field, rows[VALUE])
         key_column = key[0] if len(key) == 1 else key or None
-        for record in Rows(rows.to_reader(), key_column, warn=self._warn).records():
-            if record.headers:
-                kept = [each for each in record.headers if not each[0].startswith(ENCODING_HEADERS)]
-                yield record._replace(headers=kept)
-            else:
-                yield record
+        return Rows(rows.to_reader(), key_column, warn=self._warn)

@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from raftlog.admin.retry_topics import GROUP_CHARACTERS_MAX, retry_prefix, unique_name
+from raftlog.ids import DUE_MARK, WAITING_MARK
 from raftlog.protocol.letter_headers import PREFIX
 
 HEADER: Final = PREFIX
@@ -20,6 +21,11 @@ def default_dead_letter_topic(group: str) -> str:
     return f"dlq.{unique_name(group, legal, GROUP_CHARACTERS_MAX)}"
 
 
+def skip_topic(group: str) -> str:
+    """Return the topic with the requests to skip records of an ordered group."""
+    return f"{retry_prefix(group)}__skips"
+
+
 def retry_topic(group: str, topic: str) -> str:
     """Return the topic in which a group gets the retried jobs of a topic: `retry.GROUP.TOPIC`.
 
@@ -29,3 +35,16 @@ def retry_topic(group: str, topic: str) -> str:
     if topic.startswith(prefix):
         return topic
     return prefix + unique_name(topic, topic, TOPIC_CHARACTERS_MAX)
+
+
+def waiting_topic(group: str, topic: str) -> str:
+    """Return where the jobs of a topic wait for their time: `retry.GROUP.__waiting.TOPIC`."""
+    return retry_topic(group, WAITING_MARK + topic)
+
+
+def due_topic(group: str, topic: str) -> str:
+    """Return where a group gets the jobs that have waited: `retry.GROUP.__due.TOPIC`.
+
+    They can't share the retry topic, whose last record must have the position of the last retry.
+    """
+    return retry_topic(group, DUE_MARK + topic)
