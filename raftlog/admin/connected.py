@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from types import FunctionType
 from typing import Final, Self, TypeVar
@@ -35,6 +36,14 @@ class _Default:
         self.session = session
         self.has_config = has_config  # True if the client has the argument `client_config`.
         self.replacement: str | None = None
+        self.lock = threading.RLock()
+
+    def __getstate__(self) -> tuple[Session, bool, str | None]:
+        """Leave out the lock and the session's cached TLS context, which can't be pickled."""
+        return replace(self.session), self.has_config, self.replacement
+
+    def __setstate__(self, state: tuple[Session, bool, str | None]) -> None:
+        self.session, self.has_config, self.replacement = state
         self.lock = threading.RLock()
 
 
