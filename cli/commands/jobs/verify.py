@@ -47,7 +47,7 @@ def verify(
 ) -> int:
     """Compare each table of a sink, or a view, with its source in PostgreSQL, row by row.
 
-    The source may be written to meanwhile. Differences are checked again after the sink has caught
+    The source may be written to meanwhile. Differences are checked again after the job has caught
     up. The exit status is 1 if a table differs or can't be compared, and 4 if rows are undecided
     because they keep changing.
     """

@@ -2,10 +2,12 @@
 
 **The target equals the ordinary query over the input up to the committed offsets.** With windows,
 that holds for the latest rows of each window. The only stored state is those offsets, and each step
-is one transaction. There is no watermark: a window with new records is computed again.
+is one transaction, unless a view's rows take too long for one. There is no watermark: a window with
+new records is computed again.
 
 The *source* is the topic that the query reads, and the *target* the one that it writes. A *step*
 takes some new records. The *position* is the committed offsets with their metadata.
+A *scope* is an SQL condition that selects the rows of a view that a step computes again.
 
 Each start fences all earlier producers, waits until their commits are readable, and only then reads
 the position and the target's rows. So memory holds nothing that the two topics do not have.
@@ -28,15 +30,15 @@ grid.py          PURE: where windows begin, in a time zone
 redo.py          computes the windows of a changed query again
 window_index.py  finds the records of a window in a topic
 retention.py     tells what retention will take, and estimates what it has taken
-view.py          a query of tables alone, which is one window
+view.py          runs a view: a query of tables alone
 lookups.py       gives a query the present rows of its tables and files
 common_point.py  reads the tables of a capture up to the end of the same transaction
 capture_waits.py decides whether records must wait for a capture, and explains long waits
 live_table.py    reads a table's topic, and again after a migration
 table_rows.py    applies records to the rows of a table
 stored_rows.py   keeps rows in DuckDB, and remembers which have changed
-touched_keys.py  computes the part of a view that those changes can touch
-key_proof.py     proves which keys those are
+touched_keys.py  computes the part of a view that changed rows can touch
+key_proof.py     proves which keys of a view a changed row can touch
 known_syntax.py  the syntax that the proof accepts
 view_rows.py     finds the rows of a view that differ from those in the target
 file_versions.py notices that a file has changed

@@ -161,7 +161,7 @@ class _Select:
         return found.pop() if len(found) == 1 and self._is_per_row(expression) else None
 
     def _source_with(self, *path: str) -> int | None:
-        """A column of USING is in two sources, and has the value of the first."""
+        """Return the index of a column's source. A column of USING belongs to the first one."""
         *prefix, name = map(str.lower, path)
         for index, source in enumerate(self.sources):
             if name in source.columns and prefix in ([], [source.alias]):
@@ -175,7 +175,10 @@ class _Select:
         return self._trees.text_of(expression)
 
     def _equalities(self) -> Iterator[Equality]:
-        """A left join's condition binds only its right side, and nothing else binds that side."""
+        """Yield the equalities that a row must meet to affect the result.
+
+        The right side of a left join has only those of that join. Its left side has none of them.
+        """
         required = [index for index, each in enumerate(self.sources) if not each.is_optional]
         yield from self._equalities_of(list(_equal_pairs(self._root["where_clause"])), required)
         for index, source in enumerate(self.sources):

@@ -23,7 +23,7 @@ OPTIONS: Final = {
 }
 # DuckDB's catalog does not say that these depend only on their arguments.
 PLAIN_FUNCTIONS: Final = frozenset({"nullif", "split_part", "round_even", "date_add", "error"})
-_functions: dict[str, bool] = {}  # The deterministic functions. It is True for an aggregate.
+_functions: dict[str, bool] = {}  # For each deterministic function: True if it is an aggregate.
 
 
 class Unproven(Exception):

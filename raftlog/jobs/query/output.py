@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 # Without windows, these columns become parts of the new record.
 WRITTEN_COLUMNS: Final = (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
-ALL_TIME: Final = -1  # A view is one window, and this stands for its start.
+ALL_TIME: Final = -1  # The terminal shows a view as one window with this start.
 
 Reasons: TypeAlias = dict[tuple[int, int], str]  # Why records are bad, by partition and offset.
 # The first offset of a window's records in each partition. Retention deletes these first.

@@ -16,10 +16,10 @@ from raftlog.tables.sql.text import quoted_name
 from .options import BEYOND_MEMORY
 
 ROW_ID: Final = "raftlog row"
-# To scan numbers is much faster than to scan the ids, and needs less memory than an index.
+# Scanning hashes is much faster than scanning the ids, and needs less memory than an index.
 HASH: Final = '"raftlog hash"'
 HAS_GIVEN_ID: Final = f'{HASH} = hash("raftlog id") and "{ROW_ID}" = "raftlog id"'
-CHANGES_MAX: Final = 50_000  # It remembers no more changed rows than these.
+CHANGES_MAX: Final = 50_000  # With more changed rows, `changes` becomes None.
 DELETED_BYTES_MIN: Final = 8 * 2**20  # Less is not worth a copy of the table.
 BATCH_ROWS: Final = 16_384
 
@@ -134,6 +134,7 @@ class StoredRows:
 
 
 def numbered_names(count: int) -> list[str]:
+    """Return names for a result's columns that need no quotes, and can't clash with our own."""
     return [f"c{number}" for number in range(count)]
 
 

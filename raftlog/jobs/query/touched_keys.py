@@ -41,6 +41,7 @@ class TouchedKeys:
         self._query = query
         self._key = [name.lower() for name in key or [KEY]]
         self._proof = Proof([], {})
+        # The query's `bind_count` at the last proof, and at the last written result.
         self._proven_binding = 0
         self._written_binding = 0
 
@@ -51,7 +52,7 @@ class TouchedKeys:
             self._proven_binding = query.bind_count
             self._prove()
         if self._proof.queries and self._written_binding == query.bind_count:
-            # A key's expression may fail at a row that the query leaves out. The whole one decides.
+            # A key's expression may fail at a row that the query leaves out. Then compute all rows.
             with suppress(duckdb.Error):
                 if scope := self._scope(tables):
                     return Part(query.view_rows(scope), scope)
@@ -94,6 +95,7 @@ class TouchedKeys:
         return exact
 
     def _scope(self, tables: Mapping[str, StoredRows]) -> str | None:
+        """Return a condition that covers the touched keys, or None to compute all rows."""
         query = self._query
         selects: list[str] = []
         for name, rows in tables.items():

@@ -75,7 +75,7 @@ class ViewRows:
         before = pc.index_in(fresh[ROW_ID], old[ROW_ID])
 
         keys = [*old[ROW_ID].take(kept).chunks, *fresh[ROW_ID].chunks]
-        if scope and before.null_count:  # Different values can have the same key, as null has.
+        if scope and before.null_count:  # A row outside the scope may have the same encoded key.
             added = fresh[ROW_ID].filter(before.is_null())
             keys += self._written.find([ROW_ID], added)[ROW_ID].cast(pa.binary()).chunks
         all_keys = pa.chunked_array(keys, pa.binary())
@@ -124,7 +124,7 @@ class ViewRows:
         self._written.add(written)
 
     def _with_partitions(self, records: pa.RecordBatch) -> pa.RecordBatch:
-        """A key stays in its partition, even if the target has more by now."""
+        """Add the partition in which each key already is. The target may have got more since."""
         keys = records[ROW_ID]
         numbers = np.full(len(records), ANY_PARTITION)
         if len(self._recalled):

@@ -33,7 +33,7 @@ from .windows import earliest
 
 FIRST: Final = re.compile(rb"(\d{1,9}):(\d{1,19})")
 KEY_BYTES: Final = 150  # The Python objects of a recalled key.
-COMPARED_ROWS_MIN: Final = 250  # To encode fewer rows is faster than to compare them in DuckDB.
+COMPARED_ROWS_MIN: Final = 250  # Encoding fewer rows is faster than comparing them in DuckDB.
 ENCODED: Final = pa.schema({"key": pa.large_binary(), "value": pa.large_binary()})
 
 

@@ -42,7 +42,7 @@ class Followed(Protocol):
 
 
 class _Wait:
-    """The wait for one table: first for its capture, and then for its sink."""
+    """The wait for one table: first for its capture, and then for its sink or view."""
 
     def __init__(self, client: TableClient, table: Followed, lsn: Lsn, sink: str) -> None:
         self.table = table

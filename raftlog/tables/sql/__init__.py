@@ -10,12 +10,12 @@ captured/       gives captured columns the meaning that they have in PostgreSQL
 scopes.py       finds the column that a name means
 tree.py         edits DuckDB's syntax trees
 files.py        the names and calls with which a query refers to local files
-csv.py          its CSV files
-json.py         its JSON files, and the JSON columns of its Parquet files
-nested.py       finds and converts the fields within the columns of these
-ambiguity.py    finds their dates and numbers that have two meanings
-dates.py        reads their dates that do not begin with a full year
-doubts.py       their problems that matter only if the query uses the field
+csv.py          reads the CSV files of a query
+json.py         reads JSON files, and the JSON columns of Parquet files
+nested.py       finds and converts the fields within JSON columns
+ambiguity.py    finds the dates and numbers in files that have two meanings
+dates.py        reads the dates in files that do not begin with a full year
+doubts.py       the problems of files that matter only if the query uses the field
 overflow.py     finds the column that made a query overflow
 completion.py   tab completion in the SQL shell
 """
