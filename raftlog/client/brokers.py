@@ -483,10 +483,7 @@ class Brokers:
         Raises ClientError.
         """
         answer = self.retry(lambda: self.metadata(None if topics is None else sorted(topics)))
-        return {
-            partition: NO_LEADER if leader == NO_NODE else leader
-            for partition, leader in leaders_in(answer).items()
-        }
+        return leaders_or_errors(answer)
 
     def _address(self, node_id: int) -> tuple[str, int]:
         known = self._addresses
@@ -498,6 +495,14 @@ class Brokers:
                 f"available are {', '.join(map(str, sorted(known)))}"
             )
         return known[node_id]
+
+
+def leaders_or_errors(metadata: Fields) -> Leaders:
+    """Return the leader of each partition in a Metadata response, or else NO_LEADER."""
+    return {
+        partition: NO_LEADER if leader == NO_NODE else leader
+        for partition, leader in leaders_in(metadata).items()
+    }
 
 
 def is_retriable(outcome: object, codes: Collection[int] = RETRIABLE_CODES) -> bool:

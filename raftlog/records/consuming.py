@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftlog.admin.arguments import one_name, timestamp_of, whole_number
 from raftlog.admin.job_groups import OTHER_GROUP, refuse_job_group
@@ -41,6 +41,9 @@ from .reading.reader import (
 from .sending.ignored_properties import warn_for_reader
 from .share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
 from .text.lines import Consumed
+
+if TYPE_CHECKING:
+    from raftlog.protocol.messages import Fields
 
 Decode: TypeAlias = Callable[[Consumed], Consumed] | None
 
@@ -344,9 +347,12 @@ def _partition_numbers(numbers: int | Iterable[int] | None) -> tuple[int, ...] |
 
 
 def partitions_of(
-    brokers: Brokers, topics: Sequence[str], numbers: int | Iterable[int] | None
+    brokers: Brokers,
+    topics: Sequence[str],
+    numbers: int | Iterable[int] | None,
+    metadata: Fields | None = None,
 ) -> list[TopicPartition]:
     """Return the partitions with these numbers in each topic, or all. Raises NotFound."""
     chosen = _partition_numbers(numbers)
-    metadata = brokers.retry(lambda: brokers.metadata(topics))
+    metadata = metadata or brokers.retry(lambda: brokers.metadata(topics))
     return choose_partitions(metadata, [Choice(topic, chosen) for topic in topics])

@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from raftlog.admin.queries.configs import TOPIC, Resource, config_values
@@ -31,6 +31,9 @@ from raftlog.ids import (
     Offset,
     TopicName,
 )
+
+if TYPE_CHECKING:
+    from raftlog.protocol.messages import Fields
 
 VERSION: Final = "1"
 WORD: Final = re.compile(r"(.*/[^/]+/[0-9a-f]{32})(?:=(\d{1,19}(?:,\d{1,19})*))?")
@@ -132,7 +135,11 @@ def shared_ends(
 
 def identity_of(brokers: Brokers, topic: TopicName) -> Origin | None:
     """Return None if the topic does not exist."""
-    answer = brokers.retry(lambda: brokers.metadata([topic]))
+    return identity_in(brokers.retry(lambda: brokers.metadata([topic])), topic)
+
+
+def identity_in(answer: Fields, topic: TopicName) -> Origin | None:
+    """Like `identity_of`, from a Metadata response for this topic alone."""
     (found,) = answer.topics
     # A name that is too long for a topic is invalid.
     if found.error_code in (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.INVALID_TOPIC_EXCEPTION):

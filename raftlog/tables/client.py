@@ -20,7 +20,7 @@ from raftlog.admin.queries.offsets import (
 )
 from raftlog.admin.queries.partitions import PATTERN_CHARACTERS, no_such_topic, topics_of
 from raftlog.admin.queries.topics import ensure_topic
-from raftlog.client.brokers import NO_LEADER, Brokers, Leaders
+from raftlog.client.brokers import Brokers, Leaders, leaders_or_errors
 from raftlog.client.errors import (
     ClientError,
     InvalidArgument,
@@ -29,11 +29,11 @@ from raftlog.client.errors import (
     Refused,
     Unreachable,
 )
-from raftlog.client.lookups import LATEST, leaders_in, metadata_request
+from raftlog.client.lookups import LATEST, metadata_request
 from raftlog.client.session import Session
 from raftlog.client.wire import ALLOW
 from raftlog.codes import ApiKey, Code
-from raftlog.ids import NO_NODE, NO_UUID, SCHEMAS_TOPIC, TopicId, TopicPartition
+from raftlog.ids import NO_UUID, SCHEMAS_TOPIC, TopicId, TopicPartition
 from raftlog.records.admin import RecordAdmin, as_client_errors
 from raftlog.records.captured.definition_reader import DefinitionReader
 from raftlog.records.consuming import partitions_of
@@ -85,10 +85,7 @@ class TableClient(RecordAdmin):
         metadata = self._brokers.retry(self._brokers.metadata)
         topics = topics_of(metadata, internal=False)
         ids = {name: topic.topic_id or NO_UUID for name, topic in topics.items()}
-        return ids, {
-            key: NO_LEADER if node_id == NO_NODE else node_id
-            for key, node_id in leaders_in(metadata).items()
-        }
+        return ids, leaders_or_errors(metadata)
 
     def committed_ends(self, leaders: Leaders) -> dict[TopicPartition, int]:
         """Return where these partitions end, without those whose leader does not answer."""
@@ -102,13 +99,13 @@ class TableClient(RecordAdmin):
             raise InvalidArgument(f"a table is one topic, so {name!r} can't be a pattern")
         # Get the topic id before the offsets, so that the reader notices if the topic is deleted
         # and created again in between.
-        described = topics_of(
-            self._brokers.retry(lambda: self._brokers.metadata([name])), internal=True
-        )
-        chosen = partitions_of(self._brokers, [name], partitions)
+        metadata = self._brokers.retry(lambda: self._brokers.metadata([name]))
+        described = topics_of(metadata, internal=True)
+        chosen = partitions_of(self._brokers, [name], partitions, metadata)
         if name not in described:
             raise no_such_topic(name)
-        bounds = bounds_of(self._brokers, chosen, is_committed=True)
+        leaders = leaders_or_errors(metadata)
+        bounds = bounds_of(self._brokers, chosen, is_committed=True, leaders=leaders)
         return Topic(
             name,
             described[name].topic_id or NO_UUID,

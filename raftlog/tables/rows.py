@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
-from itertools import islice
+from itertools import islice, repeat
 from typing import Any, Final
 
 import pyarrow as pa
@@ -40,6 +40,7 @@ LISTS: Final = (
     types.is_list_view,
     types.is_large_list_view,
 )
+PLAIN_SCALES: Final = range(7)  # Arrow writes these decimals without an exponent, and faster.
 
 
 def is_one_of(kind: Type, tests: tuple[Callable[[Type], bool], ...]) -> bool:
@@ -62,7 +63,7 @@ def json_rows(
         except (ValueError, pa.ArrowException) as error:
             raise InvalidArgument(f"column {name}: {error}") from None
     rows = zip(*columns, strict=True) if columns else [()] * len(batch)
-    return (dict(zip(names, row, strict=True)) for row in rows)
+    return map(dict, map(zip, repeat(names), rows))
 
 
 def json_values(array: pa.Array, wanted: Type = UNKNOWN, *, is_avro: bool = False) -> list[Any]:
@@ -135,6 +136,8 @@ def _simple(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
         return _each(array, lambda number: name_of_float(exact_json.shortest_single(number)))
     if types.is_floating(kind):
         return _each(array.cast(pa.float64()), name_of_float)
+    if types.is_decimal(kind) and kind.scale in PLAIN_SCALES:
+        return _each(array.cast(pa.string()).view(pa.binary()), Raw)
     if types.is_decimal(kind):
         return _each(array, lambda number: Raw(f"{number:f}".encode()))
     if is_one_of(kind, BYTES):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import statistics
-import time
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -104,13 +103,16 @@ def _change_ms(
 
 
 def _refresh(shop: Shop, view: View, runs: int) -> Measure:
-    refresh = Measure("  one REFRESH MATERIALIZED VIEW in PostgreSQL", "ms")
+    refresh = Measure("  CPU time of one REFRESH MATERIALIZED VIEW in PostgreSQL", "ms")
     query = view.query.format(*view.tables)
     with shop.connect() as connection:
         connection.execute("VACUUM ANALYZE orders, customers")
         connection.execute(f'CREATE MATERIALIZED VIEW "{view.name}" AS {query} WITH NO DATA')
+        # The time of parallel workers would be missing in that of the backend.
+        connection.execute("SET max_parallel_workers_per_gather = 0")
+        backend = connection.info.backend_pid
         for _ in range(runs):
-            began_s = time.monotonic()
+            used_s = cpu_s(backend)
             connection.execute(f'REFRESH MATERIALIZED VIEW "{view.name}"')
-            refresh.samples.append(1000 * (time.monotonic() - began_s))
+            refresh.samples.append(max(1000 * (cpu_s(backend) - used_s), 1))
     return refresh

@@ -211,24 +211,36 @@ def offsets_at(
 
 
 def bounds_of(
-    brokers: Brokers, partitions: Sequence[TopicPartition], *, is_committed: bool
+    brokers: Brokers,
+    partitions: Sequence[TopicPartition],
+    *,
+    is_committed: bool,
+    leaders: Leaders | None = None,
 ) -> dict[TopicPartition, tuple[int, int]]:
     """Return the first offset and the end of each partition, see `list_offsets`.
 
     Raises ClientError.
     """
-    leaders = brokers.leaders({key.topic for key in partitions})
-
-    def offsets(time_ms: int) -> dict[TopicPartition, int]:
-        times = dict.fromkeys(partitions, time_ms)
-        found = list_offsets(brokers, times, leaders=leaders, is_committed=is_committed)
-        return require(
-            {key: at.offset if isinstance(at, OffsetAt) else at for key, at in found.items()}
-        )
-
-    starts = offsets(EARLIEST)
-    ends = offsets(LATEST)
+    leaders = leaders or brokers.leaders({key.topic for key in partitions})
+    starts = required_offsets(brokers, partitions, EARLIEST, leaders, is_committed=is_committed)
+    ends = required_offsets(brokers, partitions, LATEST, leaders, is_committed=is_committed)
     return {key: (start, ends[key]) for key, start in starts.items()}
+
+
+def required_offsets(
+    brokers: Brokers,
+    partitions: Sequence[TopicPartition],
+    time_ms: int,
+    leaders: Leaders,
+    *,
+    is_committed: bool,
+) -> dict[TopicPartition, int]:
+    """Return the offsets of partitions at one time, like `list_offsets`. Raises ClientError."""
+    times = dict.fromkeys(partitions, time_ms)
+    found = list_offsets(brokers, times, leaders=leaders, is_committed=is_committed)
+    return require(
+        {key: at.offset if isinstance(at, OffsetAt) else at for key, at in found.items()}
+    )
 
 
 def known_offsets(

@@ -83,11 +83,18 @@ class StoredRows:
         return self._count > 0 and not len(self.select([name], condition, limit=1))
 
     def remove(self, ids: pa.Array) -> None:
-        if len(ids):
+        if len(ids) == 1 and not ids.null_count:  # A constant takes 3 ms, and a join 5 ms.
+            row_id = self._constant_of(ids[0])
+            self.remove_where(f'{HASH} = hash({row_id}) and "{ROW_ID}" = {row_id}')
+        elif len(ids):
             self._delete(f"using raftlog_given where {HAS_GIVEN_ID}", self._table_of(ids))
 
     def remove_where(self, condition: str) -> None:
         self._delete(f"where {condition}")
+
+    def _constant_of(self, row_id: pa.Scalar) -> str:
+        blob = f"from_hex('{row_id.as_buffer().to_pybytes().hex()}')"
+        return f"decode({blob})" if self.schema.field(ROW_ID).type == pa.string() else blob
 
     def _table_of(self, ids: pa.Array) -> pa.Table:
         return pa.table({"raftlog id": ids.unique().cast(self.schema.field(ROW_ID).type)})

@@ -8,8 +8,10 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from raftlog.client.brokers import Brokers
+from raftlog.admin.queries.offsets import bounds_of, required_offsets
+from raftlog.client.brokers import Brokers, Leaders, leaders_or_errors
 from raftlog.client.errors import NotAuthorized, NotFound
+from raftlog.client.lookups import LATEST
 from raftlog.ids import (
     MIRROR_CAUGHT_UP_CONFIG,
     MIRROR_ORIGIN_CONFIG,
@@ -18,8 +20,8 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.records.fetching.ranges import offsets_of, records_in
-from raftlog.records.identity import Origin, identity_of, mirror_configs, moves_in
+from raftlog.records.fetching.ranges import records_in
+from raftlog.records.identity import Origin, identity_in, identity_of, mirror_configs, moves_in
 from raftlog.system.clocks import monotonic_s
 
 from .checkpoints import (
@@ -140,30 +142,35 @@ class _Log:
         self.read_s = started_s
 
     def _read_new_records(self) -> None:
-        identity = identity_of(self._brokers, self._key.topic)
+        # Each step of a view comes here, so the requests for offsets share this response.
+        metadata = self._brokers.retry(lambda: self._brokers.metadata([self._key.topic]))
+        identity = identity_in(metadata, self._key.topic)
         if identity != self._identity:
             self._forget(identity)
         if identity is None:
             return
-        end = offsets_of(self._brokers, self._key, is_committed=False).stop
+        leaders = leaders_or_errors(metadata)
+        ends = required_offsets(self._brokers, [self._key], LATEST, leaders, is_committed=False)
+        end = ends[self._key]
         if end == self._offset:
             return
         if end < self._offset:  # The cluster was restored.
             self._forget(identity)
-        committed = self._committed_offsets(end)
+        committed = self._committed_offsets(end, leaders)
         unread = range(max(self._offset, committed.start), committed.stop)
         for record in records_in(self._brokers, self._key, unread):
             self.values[record.key or b""] = record.value
             self.decoded.pop(record.key or b"", None)
         self._offset = committed.stop
 
-    def _committed_offsets(self, end: Offset) -> range:
+    def _committed_offsets(self, end: Offset, leaders: Leaders) -> range:
         """Wait for the transactions before `end`, but only once for each."""
         wait_s = 0.0 if end == self._awaited_end else COMMIT_WAIT_S_MAX
         self._awaited_end = end
         deadline_s = monotonic_s() + wait_s
         while True:
-            offsets = offsets_of(self._brokers, self._key, is_committed=True)
+            bounds = bounds_of(self._brokers, [self._key], is_committed=True, leaders=leaders)
+            offsets = range(*bounds[self._key])
             if offsets.stop >= end or monotonic_s() >= deadline_s:
                 return offsets
             time.sleep(POLL_S)

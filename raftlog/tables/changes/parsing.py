@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 import numpy as np
@@ -25,7 +25,6 @@ from raftlog.records.captured.values import COLUMNS_HEADER, PLACEHOLDER
 from raftlog.records.formats.problems import Mismatch
 from raftlog.records.schemas.codec import Frame, Part, Unconvertible, frame_of, header_of
 from raftlog.records.schemas.conversion import subject_of
-from raftlog.records.schemas.registry import SchemaRegistry
 from raftlog.text import exact_json
 
 from ..client import NO_REGISTRY, TableClient
@@ -51,6 +50,9 @@ from .encodings import (
 from .keyless import digest_of, row_key
 from .kinds import JSONB, TEXT, known
 from .whole_rows import EventTime, WholeRows, whole_rows
+
+if TYPE_CHECKING:
+    from raftlog.records.schemas.registry import SchemaRegistry
 
 PLANS_KEPT_MAX: Final = 1000
 HEX_PREFIX: Final = "\\x"
