@@ -75,7 +75,7 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
         case Cause.NEEDS_SNAPSHOT if any(link.source == subject for link in job.links):
             yield Fix(_jobs("snapshot", job.name, subject), "copies the table again")
         case Cause.DIFFERS if job.kind == "sql":
-            yield Fix("raftlog docs continuous-sql", "says what to do about records that it lacks")
+            yield Fix("raftlog docs continuous-sql", "says what to do if a result differs")
         case Cause.DIFFERS | Cause.NOT_CAPTURED:
             yield Fix("raftlog docs capture", "says how to correct a copy")
         case Cause.KEYS_SPLIT:

@@ -71,10 +71,14 @@ class View:
             earlier_problem = self.problem
             try:
                 self._compute()
-            except DuplicateKey as error:
+            except DuplicateKey:
                 if self._options.until_end:
                     raise
-                problem = f"the view keeps its last rows until the data is corrected: {error}"
+                problem = (
+                    "two rows have the same key, so the view keeps its last rows until the data is "
+                    "corrected; its log has the key, unless that is null. If both rows are right, "
+                    f"name the columns that tell them apart with --key{self._options.after_edit}"
+                )
                 if problem != earlier_problem:
                     self._events.warn(problem)
                 self.problem = problem

@@ -96,6 +96,18 @@ class _Wait:
             self._moved_s = time.monotonic()
 
 
+def why_not_working(name: str, status: JobStatus | None) -> str | None:
+    """Return why it is useless to wait for a job. `status` is None if no instance is alive."""
+    if status is None:
+        return f"the job {name} is not running"
+    if status.state == "paused":
+        return f"the job {name} is paused"
+    # A stopped sink or capture may continue with its other tables.
+    if status.state == "stopped" and status.kind == "sql":
+        return f"the job {name} has stopped; see `raftlog jobs describe {name}`"
+    return None
+
+
 def catch_up(
     brokers: Brokers,
     client: TableClient,
@@ -120,11 +132,14 @@ def catch_up(
         awaited = {wait: job for wait in waits if (job := wait.awaited_job()) is not None}
         waits = []
         for wait, job in awaited.items():
-            if job not in running:
-                reasons[wait.table.topic] = f"the job {job} is not running"
+            if reason := why_not_working(job, running.get(job)):
+                reasons[wait.table.topic] = reason
             elif wait.stalled_s > wait.stalled_s_max(running[job]):
                 stalled = duration_text(wait.stalled_s)
-                reasons[wait.table.topic] = f"the job {job} has not advanced it for {stalled}"
+                reasons[wait.table.topic] = (
+                    f"the job {job} has not advanced it for {stalled}; "
+                    f"see `raftlog jobs describe {job}`"
+                )
             else:
                 waits.append(wait)
         if waits:

@@ -55,7 +55,10 @@ def verify_sink(
         source_of = {topic: source for source in sources for topic in source.tables}
         topics = sorted(stores.topics(client))
         if source_of.keys().isdisjoint(topics):
-            raise ClientError(f"{destination.topics}: {no_capture}")
+            raise ClientError(
+                f"{destination.topics}: {no_capture}. The sink of a view can't be verified, "
+                "but the view can: `raftlog jobs verify VIEW --file jobs.toml`"
+            )
 
         tables = [
             Comparison(client, topic, stores=stores, source=source_of[topic], suspects=suspects)

@@ -10,9 +10,10 @@ becomes a difference only if the tables have not changed at all, or if it has ou
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from raftlog.admin.connected import connect
@@ -30,7 +31,7 @@ from raftlog.tables.sql.short_names import ShortNames, with_other_tables
 from raftlog.tables.sql.tables import topics_among
 from raftlog.tables.sql.text import quoted_name, without_ending
 
-from .catching_up import catch_up
+from .catching_up import catch_up, why_not_working
 from .comparison import Digests
 from .database_table import Batch
 from .results import TableResult, Verdict
@@ -95,16 +96,36 @@ def verify_view(
             if is_last or not rounds.result.rows.undecided:
                 break
             last_ends = ends
-            on_progress(number / count, f"waiting for the job {name} to catch up")
-            if uses_clock and status and is_running(brokers, name):
-                time.sleep(CLOCK_S + status.run.interval_s + CLOCK_MARGIN_S)
-            elif uses_clock:
-                lag = f"the job {name} is not running"
-            behind = catch_up(brokers, client, tables, sink=name, on_wait=lambda _job: None)
-            lag = next(iter(behind.values()), lag)
+            show = partial(on_progress, number / count)
+            lag = _wait_for_view(client, name, tables, show, uses_clock=uses_clock)
     if lag and rounds.result.result != "equal":
         return replace(rounds.result, reason=f"the view may only be behind, because {lag}")
     return rounds.result
+
+
+def _wait_for_view(
+    client: TableClient,
+    name: str,
+    tables: Sequence[_Table],
+    show: Callable[[str], None],
+    *,
+    uses_clock: bool,
+) -> str | None:
+    """Wait until the view has the database's present state. Return the reason if it does not."""
+
+    def on_wait(job: str) -> None:
+        show(f"waiting for the job {job} to catch up")
+
+    brokers = client.brokers
+    behind = catch_up(brokers, client, tables, sink=name, on_wait=on_wait)
+    if behind or not uses_clock:
+        return next(iter(behind.values()), None)
+    status = read_status(brokers, name) if is_running(brokers, name) else None
+    reason = why_not_working(name, status)
+    if status and not reason:
+        show(f"waiting for the next minute of the view {name}")
+        time.sleep(CLOCK_S + status.run.interval_s + CLOCK_MARGIN_S)
+    return reason
 
 
 def _source_of(brokers: Brokers, topics: Sequence[str], url: str | None) -> Source:

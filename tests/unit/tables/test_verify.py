@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
+from raftlog.jobs.verify.catching_up import why_not_working
 from raftlog.jobs.verify.cells import normalized
 from raftlog.jobs.verify.results import Rows
 from raftlog.jobs.verify.suspects import Row, Suspects
+from raftlog.pipeline.reports import JobState, JobStatus
 
 
 @pytest.mark.parametrize(
@@ -89,3 +91,19 @@ def test_a_row_without_a_version_that_changes_back_is_no_difference() -> None:
         suspects.add_round("view", copy=copy, source=source, is_first=not number, may_decide=False)
     assert suspects.summary("view", key=[], columns=[]) == Rows()
     suspects.close()
+
+
+@pytest.mark.parametrize(
+    ("kind", "state", "is_awaited"),
+    [
+        ("capture", "paused", False),
+        ("sql", "stopped", False),
+        ("sink", "stopped", True),
+        ("sql", "retrying", True),
+    ],
+)
+def test_only_a_job_that_can_advance_is_awaited(
+    kind: str, state: JobState, is_awaited: bool
+) -> None:
+    status = JobStatus("shop", kind, state, host="here", reported_ms=1)
+    assert (why_not_working("shop", status) is None) == is_awaited
