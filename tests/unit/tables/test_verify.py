@@ -105,5 +105,5 @@ def test_a_row_without_a_version_that_changes_back_is_no_difference() -> None:
 def test_only_a_job_that_can_advance_is_awaited(
     kind: str, state: JobState, is_awaited: bool
 ) -> None:
-    status = JobStatus("shop", kind, state, host="here", reported_ms=1)
+    status = JobStatus(name="shop", kind=kind, state=state, host="here", reported_ms=1)
     assert (why_not_working("shop", status) is None) == is_awaited
