@@ -228,6 +228,8 @@ class LiveTable:
                 self.read_count += len(raw)
                 lasts |= last_records_of(raw)
                 self._check_size(bytes_max)
+        self.content.flush()
+        self._check_size(bytes_max)
         self._merge_partitions(before.offsets)
         self.content.deletes.clear()
         found = {number: self._scanner.epoch_before(number, end) for number, end in ends.items()}

@@ -52,6 +52,7 @@ from .stored_rows import ROW_ID, StoredRows
 ALWAYS_KEPT: Final = (PARTITION, OFFSET, TIMESTAMP, ERROR, EVENT_US)
 VERSIONS: Final = pa.schema({ROW_ID: pa.binary(), TIMESTAMP: pa.timestamp("ms", "UTC")})
 WHOLE_ROWS_MIN: Final = 100  # Fewer events are faster one by one than as columns.
+PENDING_BYTES_MAX: Final = 8 * 2**20  # Storing rows scans the table, so several chunks share that.
 
 
 class TableRows:
@@ -85,7 +86,11 @@ class TableRows:
         raise NotImplementedError
 
     def apply(self, raw: pa.RecordBatch) -> None:
+        """Take the next records. `rows` may lack them until `flush`."""
         raise NotImplementedError
+
+    def flush(self) -> None:
+        """Store the rows that `apply` has held back. Raises like `apply`."""
 
     def _replace(self, removed: pa.Array, rows: pa.Table, ids: pa.Array) -> None:
         names = [name for name in rows.column_names if name in ALWAYS_KEPT or self._may_use(name)]
@@ -216,11 +221,13 @@ class ChangedRows(TableRows):
         self._layout = ChangeLayout(is_upsert=True, columns=columns).declaring(declared, Naming())
         self._horizon = NO_HORIZON
         self._on_null_word = null_word_warner(self._topic.name, self._warn)
+        self._pending: list[pa.Table] = []  # Whole rows that are not stored yet, oldest first.
         self._upsert([], ())
 
     def apply(self, raw: pa.RecordBatch) -> None:
         if len(raw) >= WHOLE_ROWS_MIN and self._applies_whole_rows(raw):
             return
+        self.flush()
         changes = self._parser.parse(raw)
         self._horizon = horizon_after(self._horizon, changes, self._topic, self._warn)
         for change in changes:
@@ -245,13 +252,22 @@ class ChangedRows(TableRows):
         rows = table_of_whole(raw, whole, self._layout_for([]))
         if rows is None:
             return False
+        self._pending.append(rows)
+        if sum(each.nbytes for each in self._pending) >= PENDING_BYTES_MAX:
+            self.flush()
+        return True
+
+    def flush(self) -> None:
+        if not self._pending:
+            return
+        rows = pa.concat_tables(self._pending)
+        self._pending = []
         rows = rows.append_column(ERROR, pa.nulls(len(rows), pa.string()))
         ids = pc.binary_join_element_wise(rows[PARTITION].cast(pa.string()), rows[KEY], " ")
         distinct = ids.unique()
         if len(distinct) < len(ids):
             rows = rows[::-1].take(pc.index_in(distinct, ids[::-1]))
         self._replace(distinct, rows, distinct)
-        return True
 
     def _check(self, change: Change) -> None:
         if problem := obstacle(change, partition_count=len(self._topic.offsets)):

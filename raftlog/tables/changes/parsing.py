@@ -8,7 +8,7 @@ and else the values.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -54,6 +54,7 @@ from .whole_rows import EventTime, WholeRows, whole_rows
 if TYPE_CHECKING:
     from raftlog.records.schemas.registry import SchemaRegistry
 
+COPIED_VALUES_MAX: Final = 256
 PLANS_KEPT_MAX: Final = 1000
 HEX_PREFIX: Final = "\\x"
 TRUNCATION_KEYS: Final = (None, "{}")
@@ -183,7 +184,7 @@ class ChangeParser:
         try:
             plan = self._plan(header, schema=None, is_envelope=True, names=(), classes=())
             assert not plan.conversions  # With this header, only a declared kind needs one.
-            return whole_rows(raw["value"].to_pylist(), plan.form, plan.suspects)
+            return whole_rows(_values_of(raw), plan.form, plan.suspects)
         except UNREADABLE:
             return None
 
@@ -508,6 +509,13 @@ def _lenient_json(data: bytes) -> Any:
 def _is_time_out_of_range(raw: pa.RecordBatch) -> np.ndarray:
     times_ms: np.ndarray = raw["timestamp_ms"].to_numpy()
     return (times_ms < TIMES_MS.start) | (times_ms >= TIMES_MS.stop)
+
+
+def _values_of(raw: pa.RecordBatch) -> Iterator[bytes]:
+    """Copy only a few values at a time, so that they stay in the CPU's cache."""
+    values = raw["value"]
+    for start in range(0, len(values), COPIED_VALUES_MAX):
+        yield from values.slice(start, COPIED_VALUES_MAX).to_pylist()
 
 
 def _text_keys(raw: pa.RecordBatch) -> pa.StringArray | None:

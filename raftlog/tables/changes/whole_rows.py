@@ -7,6 +7,7 @@ faster than a dict and a `Change` for each record. One other record leaves the c
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache
 from itertools import chain
 from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar
@@ -45,7 +46,7 @@ class WholeRows(NamedTuple):
     columns: dict[str, list[Any]]  # By field.
 
 
-def whole_rows(values: list[bytes], form: Form, suspects: tuple[str, ...]) -> WholeRows | None:
+def whole_rows(values: Iterable[bytes], form: Form, suspects: tuple[str, ...]) -> WholeRows | None:
     """Return the events as columns, or None if a row may have a placeholder.
 
     Also return None if `form` has no fields, or too many. In the fields `suspects`, a placeholder
