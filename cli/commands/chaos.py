@@ -250,7 +250,7 @@ def run(
         from raftlog.chaos.report import write
 
         write(report, outcome, title=options.title, seed=options.seed)
-    show(outcome, options, as_json=as_json)
+    show(outcome, options, report=report, as_json=as_json)
     if outcome.passed:
         chaos.clean_up()
     else:
@@ -272,8 +272,10 @@ def client(spec: Annotated[str, typer.Argument()]) -> int:
     return run_client(spec)
 
 
-def show(outcome: Outcome, options: Options, *, as_json: bool) -> None:
-    """Print the result of a run."""
+def show(outcome: Outcome, options: Options, *, report: Path | None, as_json: bool) -> None:
+    """Print the result of a run. The verdict is the last line."""
+    from raftlog.chaos.summary import describe_round
+
     if as_json:
         resumptions = [
             {
@@ -298,7 +300,10 @@ def show(outcome: Outcome, options: Options, *, as_json: bool) -> None:
     print_verdict(outcome.verdict, unsure=outcome.unsure)
     if outcome.from_followers is not None:
         print_text(f"{outcome.from_followers:,} records were read from followers")
-    if outcome.timeline.resumptions:
+    if len(outcome.timeline.resumptions) == 1:
+        for line in describe_round(outcome.timeline):
+            print_text(line)
+    elif outcome.timeline.resumptions:
         print_table(
             ["scenario", "at s", "without writes s", "limit s", "in sync after s"],
             [
@@ -314,6 +319,8 @@ def show(outcome: Outcome, options: Options, *, as_json: bool) -> None:
         )
     for problem in outcome.problems:
         print_text(f"problem: {problem}")
+    if report is not None:
+        print_text(f"the report is in {report.absolute()}")
     print_text(f"{'passed' if outcome.passed else 'FAILED'}: {options.title}, seed {options.seed}")
 
 

@@ -7,7 +7,9 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from raftlog.chaos.faults import named
 from raftlog.chaos.timeline import Band, Event, Timeline
+from raftlog.text.display import counted
 
 from .output import LiveDisplay, print_json
 
@@ -59,15 +61,18 @@ class View:
         self.state(state(self.timeline))
 
     def state(self, now: dict[str, Any]) -> None:
-        leaders = " ".join(
-            f"{leader}{'' if full else '*'}"
-            for leader, full in zip(now["leaders"], now["in_sync"], strict=True)
-        )
-        print(
-            f"{now['at_s']:7.1f}    {now['writes_per_s']} writes/s, "
-            f"controller {now['controller']}, leaders {leaders}",
-            flush=True,
-        )
+        parts = [f"{now['writes_per_s']} writes/s"]
+        if now["controller"] < 0:
+            parts.append("no active controller is known")
+        else:
+            parts.append(f"node {now['controller']} is the active controller")
+        if leaders := sorted({leader for leader in now["leaders"] if leader >= 0}):
+            parts.append(f"partitions are led by {named(leaders)}")
+        if leaderless := sum(leader < 0 for leader in now["leaders"]):
+            parts.append(f"{counted(leaderless, 'partition')} without a leader")
+        if lagging := now["in_sync"].count(False):
+            parts.append(f"{counted(lagging, 'partition')} under-replicated")
+        print(f"{now['at_s']:7.1f}    {'; '.join(parts)}", flush=True)
 
 
 class JsonView(View):

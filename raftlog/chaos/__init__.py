@@ -24,5 +24,6 @@ The results:
     history_file.py     reads a history file and checks it
     checking/           finds anomalies in a history
     timeline.py         records faults, write rates, leaders and ISRs
+    summary.py          a round in words: what was killed, and which nodes took over
     report.py           the report in HTML
 """

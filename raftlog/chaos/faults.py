@@ -16,7 +16,7 @@ from .corruption import committed_segments, corrupt
 from .links import CONTROLLER, KINDS, REPLICATION, Slowness
 from .moves import Moves
 from .namespaces import CLIENTS, CLIENTS_NODE, Namespaces
-from .timeline import Timeline
+from .timeline import Kill, Timeline
 from .watch import TopicView, TopicWatch
 
 IN_SYNC_TIMEOUT_S: Final = 60.0
@@ -172,8 +172,13 @@ class Faults:
 
     def do_kill(self, nodes: str | int) -> None:
         chosen = self.choose(nodes)
+        self._kill(chosen, "killed", f"killed {named(chosen)} ({nodes})")
+
+    def _kill(self, chosen: Sequence[int], label: str, text: str) -> None:
+        before = self.watch.newest()
         self.cluster.kill(chosen)
-        self._record_down(chosen, "killed", f"killed {named(chosen)} ({nodes})")
+        self._record_down(chosen, label, text)
+        self.timeline.kills.append(Kill(tuple(chosen), before, outage=self.timeline.bands[-1]))
 
     def do_stop(self, nodes: str | int) -> None:
         chosen = self.choose(nodes)
@@ -249,10 +254,7 @@ class Faults:
     def do_replace(self, nodes: str | int) -> None:
         """Put new nodes without data in the place of killed ones."""
         chosen = self.choose(nodes)
-        self.cluster.kill(chosen)
-        self._record_down(
-            chosen, "replaced", f"killed {named(chosen)} ({nodes}) and deleted its data"
-        )
+        self._kill(chosen, "replaced", f"killed {named(chosen)} ({nodes}) and deleted its data")
         for node_id in chosen:
             self.cluster.renew(node_id)
         self._sleep(REPLACED_AFTER_S)

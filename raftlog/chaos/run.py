@@ -405,7 +405,12 @@ class ChaosRun:
     ) -> None:
         at_s = measured_ns / NS_PER_S - self.timeline.began_s
         resumption = Resumption(
-            scenario.name, at_s, scenario.writes_resume_within_s, took_s, in_sync_s
+            scenario.name,
+            at_s,
+            scenario.writes_resume_within_s,
+            took_s,
+            in_sync_s,
+            is_from_repair=scenario.measure == "cure",
         )
         self.timeline.resumptions.append(resumption)
         what = (

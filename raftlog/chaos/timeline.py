@@ -38,6 +38,15 @@ class Sample:
 
 
 @dataclass(frozen=True, slots=True)
+class Kill:
+    """Nodes that were killed together."""
+
+    node_ids: tuple[int, ...]
+    before: TopicView
+    outage: Band
+
+
+@dataclass(frozen=True, slots=True)
 class Resumption:
     """How long a round was without writes, as its scenario measures it.
 
@@ -49,6 +58,7 @@ class Resumption:
     limit_s: float
     took_s: float | None
     in_sync_s: float | None = None
+    is_from_repair: bool = False  # `took_s` counts from the last repair.
 
     @property
     def in_time(self) -> bool:
@@ -63,6 +73,7 @@ class Timeline:
     bands: list[Band] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     samples: list[Sample] = field(default_factory=list)
+    kills: list[Kill] = field(default_factory=list)
     resumptions: list[Resumption] = field(default_factory=list)
     # The acknowledged writes in each second of the monotonic clock.
     acknowledged: dict[int, int] = field(default_factory=dict)
