@@ -19,9 +19,10 @@ from pathlib import Path
 import pytest
 
 from raftlog.local.ports import free_ports
+from tests.manual_pages import split_readme
 
 ROOT = Path(__file__).parents[3]
-README = (ROOT / "README.md").read_text(encoding="utf-8")
+README, _ = split_readme()
 TIMEOUT_S = 600
 SCHEMAS = {
     "AVRO": '"int"',
@@ -94,7 +95,7 @@ def test_the_tour(tree: Path) -> None:
     )
     assert clone.startswith("git clone ")  # The fixture `tree` stands for the clone.
     assert activate == "source .venv/bin/activate"
-    assert len(tour) >= 5
+    assert len(tour) >= 4
     tour += [(each, "") for each in WITH_SCHEMA]
     first, *_, console, registry = free_ports(12)
     ports = [

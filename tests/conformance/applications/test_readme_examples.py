@@ -20,7 +20,7 @@ from clusters.postgres_server import PostgresServer, installations
 
 from raftlog.local.ports import free_ports
 from tests.in_process import outcome_of, run_here
-from tests.manual_pages import ROOT, typed_lines
+from tests.manual_pages import split_readme, typed_lines
 from tests.waiting import WAIT_S, eventually
 
 pytestmark = pytest.mark.long
@@ -78,12 +78,12 @@ def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", f"127.0.0.1:{first}")
-    page = (ROOT / "README.md").read_text(encoding="utf-8")
+    page, _ = split_readme()
     page = page.replace("scripts/up", f"raftlog up --base-port {first} --no-console")
     reader = Reader(page.replace("postgresql://cdc@db/shop", database_url))
 
     with reader.running("raftlog up"):
-        for part in ("produce", "consume", "topics create", "produce", "consume"):
+        for part in ("produce", "consume", "topics create", "produce"):
             reader.run(part)
         with reader.running("--into sales"):
             wait_for("tea", "consume", "sales")
@@ -91,3 +91,16 @@ def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.Monkey
         with reader.running("capture"), reader.running("sink"):
             eventually(lambda: list(Path("lake/items").rglob("*.parquet")), "the copy")
     assert reader.lines == []
+
+
+def test_the_nodes_of_the_quorum_are_prepared(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    variables, prepare, *_ = typed_lines(split_readme()[1])
+    # The shell only expands the commands. They cost less in this process.
+    script = f'raftlog() {{ echo "$@"; }}; {variables}; {prepare}'
+    commands = subprocess.check_output(["bash", "-c", script], text=True, timeout=WAIT_S)
+    for command in commands.splitlines():
+        run_here(*command.split())
+    assert len(list(tmp_path.glob("node-*/server.properties"))) == 3
