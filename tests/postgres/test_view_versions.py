@@ -249,6 +249,13 @@ def test_a_lookup_waits_only_for_a_continuous_capture(pipeline: Pipeline, tmp_pa
             capture.wait_until_caught_up()
         sign_up(2)
         eventually(is_wait_reported, "the note")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(capture_waits, "USUAL_WAIT_S", 0)
+            patch.setattr("raftlog.jobs.query.lookups.CHUNK_WAIT_S_MAX", 0.2)
+            patch.setattr("raftlog.jobs.query.lookups.RESTART_S_MAX", 1)
+            said = pipeline.command(*words[:5], f"{name}_once", "--until-end")
+        assert f"the capture {name} is not running" in said
+        assert len(read_events(pipeline.servers, f"{name}_once")) == 2
         with pipeline.running("users"):
             sign_up(3, ahead_s=1800)
             assert joined(3) == [None, 2, 3]

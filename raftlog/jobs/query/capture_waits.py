@@ -74,6 +74,10 @@ class CaptureWait:
     def has_running_capture(self) -> bool:
         return self._state in ("running", "differs")
 
+    @property
+    def waited_s(self) -> float:
+        return 0.0 if self._since_s is None else time.monotonic() - self._since_s
+
     def end(self) -> None:
         self.note = None
         self._state = None

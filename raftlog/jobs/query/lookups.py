@@ -25,6 +25,7 @@ from .query import Query
 WAIT_S: Final = 0.2
 POLL_S: Final = 0.1  # During a wait that is probably short.
 CHUNK_WAIT_S_MAX: Final = 10.0  # Then the step ends, and its commit keeps the offsets alive.
+RESTART_S_MAX: Final = 30.0  # With --until-end, a stream waits this long for a stopped capture.
 
 
 class Lookups:
@@ -49,6 +50,7 @@ class Lookups:
         self._record_wait = CaptureWait(client.brokers, events.warn)
         self._warning: str | None = None
         self._old_topics: set[str] = set()  # The tables whose age was printed.
+        self._stopped_captures: set[str] = set()  # Records no longer wait for these.
 
     @property
     def notes(self) -> list[str]:
@@ -114,6 +116,8 @@ class Lookups:
         for table in self.tables:
             if not (table.has_checkpoints and len(chunk.batch)):
                 continue
+            if table.capture in self._stopped_captures:
+                continue
             heartbeat = self._point.progress[table.topic.name].heartbeat
             if heartbeat is not None and not heartbeat.is_continuous:
                 continue
@@ -144,9 +148,12 @@ class Lookups:
         until_end = self._options.until_end
         if wait.note and self._point.detach(awaited.capture, waits_for_mirrors=not until_end):
             return
-        # A capture that runs will pass the records, even if it is busy with another table now.
-        will_end = wait is self._record_wait and wait.has_running_capture
-        if wait.note and until_end and not will_end:
+        if wait.note and until_end and wait is self._record_wait:
+            # A capture that runs will pass the records, even if it is busy with another table now.
+            if not wait.has_running_capture and wait.waited_s >= RESTART_S_MAX:
+                self._stopped_captures.add(awaited.capture)
+                self._warn_of_captures()
+        elif wait.note and until_end:
             raise PossiblyStale(
                 f"the capture has not sent {awaited.what} yet; "
                 f"let {awaited.capture} run, at least once with --until-end"
@@ -175,6 +182,8 @@ class Lookups:
                 reason = "was removed"
             elif table.is_detached:
                 reason = "is not in this cluster"
+            elif table.capture in self._stopped_captures:
+                reason = "is not running; records may miss its newer rows"
             elif table.has_checkpoints and not progress.heartbeat.is_continuous:
                 reason = "runs with --until-end"
             else:
