@@ -25,6 +25,8 @@ from raftlog.tables.sql.tree import Trees
 from .known_syntax import Unproven, aggregates_of_known_query, nodes_in
 
 STAR_OPTIONS: Final = ("exclude_list", "qualified_exclude_list", "replace_list", "rename_list")
+# Equal values of these types can differ, as 0.0 and -0.0 do, or 1 day and 24 hours.
+LOOSE_TYPES: Final = ("FLOAT", "DOUBLE", "INTERVAL")
 
 
 class Proof(NamedTuple):
@@ -70,7 +72,9 @@ def prove(
         if (expression := select.expression_of(name.lower())) is None:
             continue
         anchor = select.source_of(expression)
-        if anchor is not None and not select.sources[anchor].is_optional:
+        if anchor is None or select.sources[anchor].is_optional:
+            continue
+        if not select.may_differ_within_group(expression, anchor):
             by_anchor.setdefault(anchor, {})[name] = expression
     proofs = [select.proof_for(anchor, columns) for anchor, columns in by_anchor.items()]
     if not any(each.queries for each in proofs):
@@ -159,6 +163,15 @@ class _Select:
         """Return the index of the source whose row alone decides an expression, or None."""
         found = {self._source_with(*node["column_names"]) for node in _columns_in(expression)}
         return found.pop() if len(found) == 1 and self._is_per_row(expression) else None
+
+    def may_differ_within_group(self, expression: Node, index: int) -> bool:
+        """True if the rows of one group may give different values for an expression of a source."""
+        if not self._root["group_sets"]:
+            return False
+        parts = (node for node in nodes_in(expression) if "class" in node and _columns_in(node))
+        query = self._selecting_from(self.sources[index].node) | {"select_list": list(parts)}
+        kinds = self._database.sql(self._trees.text_of_query(query)).types
+        return any(name in str(kind) for kind in kinds for name in LOOSE_TYPES)
 
     def _source_with(self, *path: str) -> int | None:
         """A column of USING is in two sources, and has the value of the first."""

@@ -46,10 +46,13 @@ def aggregates_of_known_query(database: Any, query: Node) -> set[str]:
     names = {node["function_name"].lower() for node in nodes_in(query) if "function_name" in node}
     names -= PLAIN_FUNCTIONS
     if names and not _functions:
+        # Some overloads of `+` or `date_trunc` are consistent only within a query, because they use
+        # the time zone. A view never changes that. `Query.uses_clock` finds `age` of one argument.
         catalog = database.sql(
             "select lower(function_name), bool_or(function_type = 'aggregate') "
             "from duckdb_functions() where function_type in ('scalar', 'aggregate', 'macro') "
-            "group by 1 having bool_and(stability is not distinct from 'CONSISTENT')"
+            "group by 1 having bool_or(stability = 'CONSISTENT') "
+            "and bool_and(coalesce(stability, '') like 'CONSISTENT%')"
         )
         _functions.update(catalog.fetchall())
     if others := names - _functions.keys():

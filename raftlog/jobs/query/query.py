@@ -132,7 +132,7 @@ class Query:
             self._database.execute(
                 "set enable_progress_bar = false; set explain_output = 'all'; "
                 f"set TimeZone = {sql_text.quoted_string(options.time_zone or UTC)}; "
-                f"set memory_limit = '{max(options.memory_bytes, 2**27)}B'"
+                f"set memory_limit = '{_memory_limit(options)}B'"
             )
             self._tables = tables_in(self._database, options.text, topics, is_confined=False)
             self._choose_topics(topics)
@@ -686,6 +686,12 @@ class Query:
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         return rows.rename_columns(self._selected.names).select(self.schema.names).cast(self.schema)
+
+
+def _memory_limit(options: Options) -> int:
+    """DuckDB needs room to compute beside the tables and a view's result, which it also keeps."""
+    share_count = 3 if options.latest or options.latest_rows else 1
+    return max(share_count * options.memory_bytes, 2**27)
 
 
 def _without(records: pa.Table, failures: Reasons) -> pa.Table:

@@ -119,6 +119,11 @@ class TouchedKeys:
 
 def _is_among(column: str, values: Collection[str | None]) -> str:
     """Return a condition with constants, which DuckDB pushes through groups and joins."""
-    texts = [quoted_string(each) for each in values if each is not None]
+    texts = [_constant(each) for each in values if each is not None]
     condition = f"{column} in ({', '.join(texts)})" if texts else "false"
     return f"({condition} or {column} is null)" if None in values else condition
+
+
+def _constant(text: str) -> str:
+    """After a quote in a comment, DuckDB replaces a no-break space even within a string."""
+    return quoted_string(text) if text.isprintable() else f"decode(unhex('{text.encode().hex()}'))"

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from contextlib import closing
 from random import Random
+from typing import Any
 
 import pyarrow as pa
 import pytest
@@ -23,8 +24,8 @@ STORED = COLUMNS.append(pa.field(ROW_ID, pa.string()))
 class Bench:
     """A view without a cluster."""
 
-    def __init__(self, text: str, key: Sequence[str], names: Sequence[str]) -> None:
-        options = Options(text=text, target="out", key=tuple(key), latest=tuple(names))
+    def __init__(self, text: str, key: Sequence[str], names: Sequence[str], **more: Any) -> None:
+        options = Options(text=text, target="out", key=tuple(key), latest=tuple(names), **more)
         self.query = Query(options, names, warn=print)
         self.close = self.query.close
         self.tables = {name: StoredRows(self.query.database, name) for name in names}
@@ -131,10 +132,10 @@ def test_generated_queries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
                 for name in random.choices(names, k=random.randint(1, 2)):
                     row = random.choices(values, k=2) if random.random() < 0.75 else None
                     bench.put(name, {random.randrange(6): row})
-                partial_count += bench.step().scope is not None
+                partial_count += bench.step().scope is not None and " join " in text
         if partial_count and query_count >= 12:
             return
-    pytest.fail("hardly any query has computed only its touched keys")
+    pytest.fail("hardly any join has computed only its touched keys")
 
 
 @pytest.mark.parametrize(
@@ -142,6 +143,9 @@ def test_generated_queries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     [
         "select a.id, b.y from a join b on b.id = a.x",
         "select * from a left join b using (x)",
+        "select a.id, a.y + b.y - 1 v from a join b using (x)",
+        "select date_trunc('day', to_timestamp(a.id * 90000)) id, b.y from a join b using (x)",
+        "select /* it's */ chr(160) || a.id id, b.y from a join b using (x)",
         "select b.id, sum(a.y) v from a, b where a.x = b.id group by 1",
         "select a.id::decimal(9, 2) id, b.y from a join b using (x)",
         "select to_timestamp(a.id) id, b.y from a join b using (x)",
@@ -170,6 +174,8 @@ def test_a_change_on_either_side_computes_only_its_rows(text: str) -> None:
         "select * replace (x as id) from a",
         "select id from a union select x from a",
         "select id::double id from a",
+        "select id, age(to_timestamp(x)) v from a",
+        "select round(x / 9)::varchar id, sum(y) v from a group by round(x / 9)",
     ],
 )
 def test_anything_unknown_computes_all(text: str) -> None:
@@ -189,3 +195,15 @@ def test_a_failed_step_keeps_its_touched_keys(bad: tuple[int, int]) -> None:
             bench.step()
         bench.put("a", {2: None})
         assert bench.step().scope
+
+
+def test_large_values_that_fit_into_memory_can_be_replaced() -> None:
+    with closing(Bench("select id from a", ["id"], ["a"], memory_bytes=2**27)) as bench:
+        rows = StoredRows(bench.query.database, "documents")
+        rows.reset(pa.schema({"text": pa.string(), ROW_ID: pa.int64()}))
+        texts = pa.repeat("x" * 100_000, 100)
+        for start in [*range(0, 1000, 100)] * 2:
+            ids = pa.array(range(start, start + 100))
+            rows.remove(ids)
+            rows.add(pa.table([texts, ids], schema=rows.schema))
+        assert len(rows) == 1000
