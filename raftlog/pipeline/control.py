@@ -62,10 +62,8 @@ class JobControl:
             request,
             f"The pause stays, and holds when a runner reads it; {self._resume_command} ends it",
         )
-        if (
-            not _listens(job) and job.run.heard_serial >= request.serial
-        ):  # Its runner has ended since.
-            return job
+        if not _listens(job) and job.run.heard_serial >= request.serial:
+            return job  # Its runner has followed this pause, and has ended since.
         self._wait_for(lambda found: found.run.paused_ms is not None, "paused")
         return self._assessed()
 
