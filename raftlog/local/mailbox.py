@@ -133,7 +133,11 @@ def find_mailboxes() -> list[Address]:
 
 def _addresses() -> Iterator[Address]:
     for place in temporary_directories():
-        for directory in place.glob(f"{PREFIX}*"):
+        try:
+            directories = list(place.glob(f"{PREFIX}*"))
+        except OSError:  # One unusable place must not keep a cluster from starting.
+            continue
+        for directory in directories:
             path = directory / OWNER_FILE
             with suppress(OSError, ValueError, KeyError, TypeError):
                 if (is_own(directory) or is_root()) and path.is_file():
