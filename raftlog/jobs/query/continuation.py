@@ -59,8 +59,7 @@ def position_to_continue(
         if not last_step:  # The name may be a slip, so do not advise to delete the topic.
             advice = "Choose another target"
         again = "" if options.window_ms else ", and skips the rows that it has"
-        job = options.decisions.job
-        restart = f"run `raftlog jobs restart {job}`" if job else "restart the query"
+        restart = options.way_to_restart("restart the query")
         stop = PossibleLoss(
             f"{target} has had records, but the group {group_of(target)} has no offsets of this "
             "query: they have expired or were reset, the source was deleted and created again, "

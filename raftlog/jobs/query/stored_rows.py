@@ -28,7 +28,7 @@ class StoredRows:
     """Rows with a column ROW_ID. Call `reset` first. All methods raise ClientError."""
 
     def __init__(self, database: duckdb.DuckDBPyConnection, name: str) -> None:
-        self.name = quoted_name(f"raftlog {name}")
+        self.name = quoted_name(f"raftlog rows of {name}")
         self.schema = pa.schema([])
         self.size_bytes = 0  # As Arrow would hold them.
         # The rows that were added or removed since `track_changes`, or None if they are unknown.

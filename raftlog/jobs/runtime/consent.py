@@ -17,6 +17,7 @@ import msgspec
 
 from raftlog.pipeline.positions import Loss, Reason
 from raftlog.pipeline.questions import Question
+from raftlog.text.shell import shell_command
 
 from .work import Decisions, PossibleLoss, PossiblyTruncated
 
@@ -117,4 +118,14 @@ class Consent:
     def way_to(self, action: str) -> str:
         """Return what the user types for an action such as "accept-loss"."""
         job = self.decisions.job
-        return f"--{action}" if job is None else f"`raftlog jobs resume {job} --{action}`"
+        option = f"--{action}"
+        if job is None:
+            return option
+        return f"`{shell_command('raftlog', 'jobs', 'resume', job, option)}`"
+
+    def way_to_restart(self, of_plain_command: str) -> str:
+        """Return the advice to restart a job, or the given advice if this is a plain command."""
+        job = self.decisions.job
+        if job is None:
+            return of_plain_command
+        return f"run `{shell_command('raftlog', 'jobs', 'restart', job)}`"

@@ -15,6 +15,7 @@ from raftlog.pipeline.reports import JobStatus
 from raftlog.pipeline.status import read_status
 from raftlog.tables.client import TableClient
 from raftlog.text.display import duration_text
+from raftlog.text.shell import shell_command
 
 from .results import TableResult
 from .sources import Source
@@ -104,7 +105,7 @@ def why_not_working(name: str, status: JobStatus | None) -> str | None:
         return f"the job {name} is paused"
     # A stopped sink or capture may continue with its other tables.
     if status.state == "stopped" and status.kind == "sql":
-        return f"the job {name} has stopped; see `raftlog jobs describe {name}`"
+        return f"the job {name} has stopped; see `{shell_command('raftlog', 'jobs', 'describe', name)}`"
     return None
 
 
@@ -138,7 +139,7 @@ def catch_up(
                 stalled = duration_text(wait.stalled_s)
                 reasons[wait.table.topic] = (
                     f"the job {job} has not advanced it for {stalled}; "
-                    f"see `raftlog jobs describe {job}`"
+                    f"see `{shell_command('raftlog', 'jobs', 'describe', job)}`"
                 )
             else:
                 waits.append(wait)
