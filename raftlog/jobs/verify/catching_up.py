@@ -105,7 +105,8 @@ def why_not_working(name: str, status: JobStatus | None) -> str | None:
         return f"the job {name} is paused"
     # A stopped sink or capture may continue with its other tables.
     if status.state == "stopped" and status.kind == "sql":
-        return f"the job {name} has stopped; see `{shell_command('raftlog', 'jobs', 'describe', name)}`"
+        describe = shell_command("raftlog", "jobs", "describe", name)
+        return f"the job {name} has stopped; see `{describe}`"
     return None
 
 
