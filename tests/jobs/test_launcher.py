@@ -39,8 +39,8 @@ LIBRARY = "import os, random, threading; IMPORTER = os.getpid(); VALUE = os.gete
 
 class Runner:
     def __init__(self, directory: Path, stack: ExitStack) -> None:
-        self.library = directory / "library.py"
-        self.library.write_text(LIBRARY)
+        self.module_file = directory / "library.py"
+        self.module_file.write_text(LIBRARY)
         self.warnings: list[str] = []
         self.launcher = Launcher(
             Preparation(SERVER, lambda _: ["library", "absent"]), lambda: False
@@ -50,7 +50,9 @@ class Runner:
         stack.callback(self.launcher.close)
 
     def start(self, **variables: str) -> tuple[Process, dict[str, Any]]:
-        process = self.launcher.start(COMMAND, variables, self.library.parent, self.warnings.append)
+        process = self.launcher.start(
+            COMMAND, variables, self.module_file.parent, self.warnings.append
+        )
         self._stack.callback(kill_processes, [process])
         return process, json.loads(self._stack.enter_context(process.stdout).readline())
 
@@ -95,7 +97,7 @@ def test_a_start_sees_new_variables_and_upgrades(
     runner.start()
     monkeypatch.setenv("VALUE", "reloaded")
     assert runner.start()[1]["value"] == "reloaded"
-    runner.library.write_text(LIBRARY + "VALUE = 'upgraded'")
+    runner.module_file.write_text(LIBRARY + "VALUE = 'upgraded'")
     assert runner.start()[1]["value"] == "upgraded"
     assert not runner.warnings
 
@@ -111,7 +113,7 @@ def test_a_start_sees_new_variables_and_upgrades(
 def test_without_a_safe_fork_each_job_is_a_new_interpreter(
     runner: Runner, code: str, reason: str
 ) -> None:
-    runner.library.write_text(LIBRARY + code)
+    runner.module_file.write_text(LIBRARY + code)
     for _ in range(2):
         process, facts = runner.start()
         assert facts["importer"] == process.pid
