@@ -120,6 +120,20 @@ def test_only_what_has_changed_is_touched(file: Path) -> None:
         assert changes() == {"started": ["same"]}
 
 
+@needs_signals
+def test_a_reload_undoes_an_edit_that_a_new_process_has_read(file: Path) -> None:
+    Path("q.sql").write_text("select a from t")
+    file.write_text(sinks(same="a") + '[query]\nsql = []\nfile = "q.sql"\ninto = "u"\n')
+    with running(file) as log:
+        Path("q.sql").write_text("select b from t")
+        for name in ("query", "same"):
+            os.kill(int(log.start(name, 0)[0]), signal.SIGTERM)
+            log.start(name, 1)
+        Path("q.sql").write_text("select a from t")
+        assert changes() == {"restarted": ["query"], "unchanged": ["same"]}
+        assert changes() == {"unchanged": ["same", "query"]}
+
+
 @pytest.mark.parametrize(
     "line",
     ["intervall = 1", 'interval = "x"', 'group = "${UNSET}"', "a = 2026-01-01", "a =", "[c]"],

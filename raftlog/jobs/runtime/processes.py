@@ -7,7 +7,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -117,7 +117,7 @@ class _Runner:
         self._file = JobFile()
         self._read_s = time.monotonic()
         self._children: dict[str, _Child] = {}
-        self._fingerprints: dict[str, str] = {}
+        self._fingerprints: dict[str, str | None] = {}  # None if it is unknown what a job runs.
         # These belong to the reload in progress.
         self._request: Path | None = None
         self._result = Reload()
@@ -141,8 +141,12 @@ class _Runner:
         self._watch_stops()
         self._launcher.expect(child.job for child in self._children.values())
         for name, child in self._children.items():
-            if not self._has_predecessor(name):
-                child.tick()
+            if self._has_predecessor(name):
+                continue
+            was_down = child.is_between_processes
+            child.tick()
+            if was_down and not child.is_between_processes:
+                self._check_fingerprint(name)
         self._absences.note(self._file, _recent_crashes(self._children))
 
     def answer_reloads(self, mailbox: Mailbox) -> None:
@@ -174,6 +178,18 @@ class _Runner:
             self._fingerprints[job.name] = file.fingerprints[job.name]
         self._file = file
         self._read_s = time.monotonic()
+
+    def _check_fingerprint(self, name: str) -> None:
+        """Let the next reload restart a job whose new process may have read an edit.
+
+        A process reads its file of SQL and its profile itself. If such an edit is undone later,
+        the old fingerprint would match again, although the job runs something else.
+        """
+        found = None
+        with suppress(Exception):  # Even an import that fails after an upgrade must end no job.
+            found = self._read(self._children.keys() - {name}).fingerprints.get(name)
+        if found != self._fingerprints[name]:
+            self._fingerprints[name] = None
 
     def _reload(self) -> Reload:
         self.has_read = True
@@ -291,6 +307,10 @@ class _Child:
         self._crash_count = 0  # In this series.
         self._last_line = ""
         self._reader: threading.Thread | None = None
+
+    @property
+    def is_between_processes(self) -> bool:
+        return self._reader is not None and self.kept.process is None
 
     def tick(self) -> None:
         process = self.kept.process
