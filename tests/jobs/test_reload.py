@@ -120,6 +120,16 @@ def test_only_what_has_changed_is_touched(file: Path) -> None:
         assert changes() == {"started": ["same"]}
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="a working directory can't be deleted")
+def test_a_file_is_read_after_the_working_directory_was_deleted(file: Path) -> None:
+    file.write_text(sinks(a="a"))
+    release = file.with_name("release")
+    release.mkdir()
+    os.chdir(release)
+    release.rmdir()
+    assert checked_file(file, Given(UNUSED)).mistakes == []
+
+
 @needs_signals
 def test_a_reload_undoes_an_edit_that_a_new_process_has_read(file: Path) -> None:
     Path("q.sql").write_text("select a from t")

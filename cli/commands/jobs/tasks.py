@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Collection, Mapping
 from contextlib import AbstractContextManager, chdir
 from dataclasses import replace
@@ -45,7 +46,7 @@ def checked_file(path: Path, given: Given, skipped: Collection[str] = ()) -> Job
     path = path.absolute()
     for job in (each for each in found.jobs if each.name not in skipped):
         try:
-            with chdir(path.parent):
+            with _working_in(path.parent):
                 task = task_of(job, given)
         except (ClientError, RaftlogError, OSError) as error:
             reason = (
@@ -58,6 +59,15 @@ def checked_file(path: Path, given: Given, skipped: Collection[str] = ()) -> Job
             file.fingerprints[job.name] = _fingerprint(job, task)
             file.uses_home |= task.session.bootstrap_servers == given.bootstrap_servers
     return file
+
+
+def _working_in(directory: Path) -> AbstractContextManager[None]:
+    """Like `chdir`, also after a deployment has deleted the directory where the runner started."""
+    try:
+        os.getcwd()
+    except FileNotFoundError:
+        os.chdir(directory)
+    return chdir(directory)
 
 
 def _fingerprint(job: Job, task: Task) -> str:
