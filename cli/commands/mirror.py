@@ -208,14 +208,16 @@ def mirror(
         targets=tuple(map(options.target_name, topics)),
         shares_target=into is not None,
         source=OtherSource(source_session, options.matches),
-        measure=partial(_measure, source_session, options),
+        measure=partial(_measure, source_session, target_session, options),
     )
 
 
-def _measure(source: Session, options: MirrorOptions, complete_ms: int) -> WorkReport:
+def _measure(
+    source: Session, target: Session, options: MirrorOptions, complete_ms: int
+) -> WorkReport:
     from raftlog.jobs.mirror.paused import measure_source
 
-    return measure_source(source, options, complete_ms)
+    return measure_source(source, target, options, complete_ms)
 
 
 def _work_id(source: str, options: MirrorOptions) -> str:

@@ -64,7 +64,8 @@ def replay_advice(group: str) -> str:
     delete = _delete_command("topics", group.removeprefix(SQL_GROUP_PREFIX))
     return (
         "To compute all rows again from what the source still has, give the query another target. "
-        f"Or stop or pause it, give up its rows with `{delete}`, and let it continue"
+        f"Or stop or pause it, give up its rows with `{delete}`, and let it continue. "
+        "A sink of that target without `upsert` then gets the rows twice, so give it a new table"
     )
 
 

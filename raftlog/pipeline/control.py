@@ -100,12 +100,14 @@ class JobControl:
         return f"`{shell_command('raftlog', 'jobs', 'resume', names=[self._name])}`"
 
     def _wait_for_successor(self) -> None:
-        """Wait if the job's process has just ended. A reload returns before the next reports."""
+        """Wait if the job has no process. A reload returns before the new one reports."""
         job = self.job
-        if job.run.file is None or _listens(job) or job.state in (*LIVE_STATES, "dead"):
+        if job.run.file is None or _listens(job) or job.state in LIVE_STATES:
             return
         age_s = max(time.time() - job.reported_ms / 1000, 0)
-        if self._watch(_listens, SUCCESSOR_S_MAX - age_s):
+        # An old report does not show whether a reload has just revived the job.
+        revival_s = min(SUCCESSOR_S_MAX, self._brokers.session.timeout_s)
+        if self._watch(_listens, max(SUCCESSOR_S_MAX - age_s, revival_s)):
             self.job = self._assessed()
 
     def _start(self, request: Request) -> JobStatus:

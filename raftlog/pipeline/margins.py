@@ -20,7 +20,14 @@ from .positions import (
     is_near,
 )
 from .problems import Cause, Problem
-from .reports import LIVE_STATES, WORKING_STATES, JobStatus, with_notes, with_problems
+from .reports import (
+    LIVE_STATES,
+    WORKING_STATES,
+    JobStatus,
+    idle_since_ms,
+    with_notes,
+    with_problems,
+)
 
 NIGHTLY_PAUSE_MS_MAX: Final = 26 * 3600_000
 # A job that can't tell its lag is warned a day ahead. The alert JobLosesRecordsSoon does the same.
@@ -54,7 +61,7 @@ def _with_pause(mirror: JobStatus, own: JobEvidence, now_ms: int) -> JobStatus:
     may_be_finished = mirror.state == "ended" and (mirror.run.is_unnamed or is_elsewhere)
     if is_promoted or may_be_finished:
         return replace(mirror, retention_left_s=None)
-    since_ms = mirror.reported_ms
+    since_ms = idle_since_ms(mirror)
     if mirror.run.paused_ms is not None:  # It still reports.
         since_ms = mirror.run.complete_ms or mirror.run.paused_ms
     return replace(mirror, lag_s=max(now_ms - since_ms, 0) / 1000)
@@ -127,7 +134,7 @@ def _with_near_deletes(job: JobStatus, readings: Sequence[Reading], now_ms: int)
         for topic in sorted(topics)
     ]
     # Deletes stay for a day by default, so a nightly job gets near that before each of its runs.
-    may_be_nightly = job.state == "ended" and now_ms - job.reported_ms < NIGHTLY_PAUSE_MS_MAX
+    may_be_nightly = job.state == "ended" and now_ms - idle_since_ms(job) < NIGHTLY_PAUSE_MS_MAX
     keeps_a_day = all(
         (each.source.retention.deletes_ms or 0) >= DELETE_RETENTION_MS_DEFAULT
         for each in readings

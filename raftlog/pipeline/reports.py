@@ -102,6 +102,7 @@ class Run:
     heard_serial: int = 0  # The newest request that it has received, in any cluster.
     checkpoint: Checkpoint = Checkpoint()
     paused_ms: int | None = None  # When its pause began.
+    ended_ms: int | None = None  # When its work ended. Its process still reports after that.
     is_watched: bool = False  # True while a paused job measures its slot or its source.
     complete_ms: int | None = None  # It has delivered all that its source had at this time.
     is_repairing: bool = False
@@ -154,6 +155,11 @@ class JobStatus:
     computes: str | None = None  # What a view computes after a change, in words.
 
 
+def idle_since_ms(job: JobStatus) -> int:
+    """Return when a job was paused or has ended, or else when it last reported."""
+    return job.run.paused_ms or job.run.ended_ms or job.reported_ms
+
+
 def with_variable_names(job: JobStatus, text: str) -> str:
     """Replace a sink's place in a text with `target`. Only `jobs verify` needs the real one."""
     if job.destination is None or job.target is None:
@@ -196,7 +202,7 @@ def with_failure(job: JobStatus, state: JobState, failure: Problem, *, now_ms: i
         last_error=failure.detail,
         last_error_ms=now_ms,
         problems=(replace(failure, since_ms=failure.since_ms or now_ms), *lasting),
-        run=replace(job.run, paused_ms=None, is_watched=False),
+        run=replace(job.run, paused_ms=None, ended_ms=None, is_watched=False),
     )
 
 

@@ -39,7 +39,7 @@ class Attempts:
             key: value if isinstance(value, bool) else [value] for key, value in self.keys.items()
         }
         values["until-end"] = until is None
-        task = task_of(Job(self.name, next(iter(values)), values), self._given)
+        task = self.task = task_of(Job(self.name, next(iter(values)), values), self._given)
         assert task.open_with is not None
         health = Health(now_s=0)
         deadline_s = time.monotonic() + ATTEMPT_S_MAX

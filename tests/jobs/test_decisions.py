@@ -12,9 +12,11 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog import Admin
+from raftlog.jobs.mirror.topics import MirroredPartition
 from raftlog.jobs.runtime.consent import Consent, Doubt, doubt_about
 from raftlog.jobs.runtime.work import Decisions, WorkReport
 from raftlog.pipeline.positions import Loss, Reason
+from raftlog.pipeline.problems import Cause
 from raftlog.testing import Cluster
 
 from .deciding import Attempts, ids_of
@@ -171,3 +173,24 @@ def test_a_loss_has_the_same_id_while_running_and_at_the_next_start(
     shown = job.run(until=overtake)
     assert ids_of(shown)
     assert not job.run(shown).losses
+
+
+@pytest.mark.parametrize("key", ["prefix", "into"])
+def test_a_paused_mirror_sees_a_deletion_and_a_restarted_one_asks_once(
+    cluster: Cluster, admin: Admin, topic: str, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    servers = cluster.bootstrap_servers
+    job = Attempts(servers, mirror=topic, to=servers, **{"from": servers, key: f"of-{topic}"})
+    job.run()
+    add(topic, 5)
+    delete(admin, topic, 1)
+    assert not job.task.measure(1).problems
+    delete(admin, topic, 2)
+    (lost,) = job.task.measure(1).problems
+    assert lost.code is Cause.POSITION_LOST
+
+    # From here on, the mirror never counts as caught up.
+    monkeypatch.setattr(MirroredPartition, "_reach_mark", lambda _partition: None)
+    assert not job.run(job.run()).losses
+    assert not job.run().losses
+    assert not job.task.measure(1).problems

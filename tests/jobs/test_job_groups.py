@@ -45,8 +45,10 @@ def test_others_cannot_commit(admin: Admin, brokers: Brokers, group: str, mark: 
         work,
         partial(work, ordered=True),
     ):
-        with pytest.raises(Refused, match=f"position.*raftlog groups delete {group}"):
+        with pytest.raises(Refused, match=f"position.*raftlog groups delete {group}") as refusal:
             change()
+        text = str(refusal.value)
+        assert ("gets the rows twice" in text) == ("topics delete" in text)
     assert "another group" in run_here("consume", "orders", "--group", group, status=1)[1]
     run_here("consume", "orders", "--share-group", group, status=1)
     assert commits_of(brokers, group) == before

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -11,13 +12,14 @@ from functools import partial
 from unittest import mock
 
 import pytest
+from raftlog_cli.commands.jobs.display import remarks_on
 
 from raftlog import Admin
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotAuthorized, NotFound
 from raftlog.client.session import Session
 from raftlog.jobs.mirror.options import MirrorOptions
-from raftlog.jobs.mirror.paused import measure_source
+from raftlog.jobs.mirror.paused import NOT_COMPARED, measure_source
 from raftlog.jobs.runtime import paused, relay, runner
 from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.removal import remove_job
@@ -65,6 +67,8 @@ class Copy:
         self.process_count = 0
         self.wal_bytes = 0
         self.hangs = False
+        self.ends = False
+        self.work_id: str | None = None
         self.measured_ms: set[int] = set()
 
     def measure(self, complete_ms: int) -> WorkReport:
@@ -80,7 +84,7 @@ class Copy:
             report(WorkReport(problems=(loss,)))
             return
         report(WorkReport(lag_records=0, lag_s=0, repaired_count=2 if decided.repairs else None))
-        while self.hangs or not is_stopped():
+        while self.hangs or not (self.ends or is_stopped()):
             time.sleep(0.02)
 
     @contextmanager
@@ -91,6 +95,7 @@ class Copy:
             open_with=lambda decided: nullcontext(partial(self.work, decided)),
             check=list,
             measure=self.measure,
+            work_id=self.work_id,
         )
 
         def run(is_stopped: Callable[[], bool], log: Callable[[str], None]) -> None:
@@ -266,19 +271,20 @@ def test_a_pause_without_a_runner_stays_until_the_job_is_removed(
         admin.resume_job("down")
 
 
+@pytest.mark.parametrize("state", ["ended", "dead"])
 def test_a_decision_right_after_a_reload_reaches_the_new_process(
-    brokers: Brokers, admin: Admin, monkeypatch: pytest.MonkeyPatch
+    state: str, brokers: Brokers, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def start_after_the_first_look(asked: Brokers) -> list[JobStatus]:
         jobs = list_jobs(asked)
         monkeypatch.setattr("raftlog.pipeline.control.list_jobs", list_jobs)
-        stack.enter_context(Copy("edited", "monday").running(brokers.session))
+        stack.enter_context(Copy(state, "monday").running(brokers.session))
         return jobs
 
-    StatusWriter(brokers).write(replace(ENDED, name="edited", run=Run(file="/jobs.toml")))
+    StatusWriter(brokers).write(replace(ENDED, name=state, state=state, run=Run(file="/jobs.toml")))
     monkeypatch.setattr("raftlog.pipeline.control.list_jobs", start_after_the_first_look)
     with ExitStack() as stack:
-        assert admin.resume_job("edited", accept_loss=True).state == "running"
+        assert admin.resume_job(state, accept_loss=True).state == "running"
 
 
 def test_no_second_runner_is_advised_for_a_job_that_has_one(brokers: Brokers) -> None:
@@ -310,7 +316,11 @@ def test_the_source_of_a_paused_mirror_is_measured(brokers: Brokers, admin: Admi
     records = "".join(f"{number}\n" for number in range(200))
     run_here("produce", "readings", stdin=records)
     an_hour_ago_ms = int(time.time() * 1000) - 3600_000
-    found = measure_source(brokers.session, MirrorOptions(patterns=("readings",)), an_hour_ago_ms)
+    offline = Session(f"127.0.0.1:{free_ports(1)[0]}", timeout_s=0.1)
+    found = measure_source(
+        brokers.session, offline, MirrorOptions(patterns=("readings",)), an_hour_ago_ms
+    )
+    assert found.notes == (NOT_COMPARED,)
     assert 3000 < found.retention_left_s <= 3600
     assert [each.code for each in found.problems] == [Cause.SOURCE_EXPIRES]
 
@@ -329,3 +339,30 @@ def test_a_reader_may_not_ask_and_a_job_need_not_read() -> None:
         copy = Copy("write")
         with copy.running(Session(cluster.bootstrap_servers, timeout_s=30)):
             eventually(lambda: "running" in copy.log)
+
+
+def test_a_renamed_job_stays_paused_until_it_is_resumed(brokers: Brokers, admin: Admin) -> None:
+    old, new, newest, other = map(Copy, ("old", "new", "newest", "other"))
+    old.work_id = new.work_id = newest.work_id = "same"
+    other.work_id = "other"
+    with old.running(brokers.session):
+        in_state(brokers, "old", "running")
+        paused_ms = admin.pause_job("old").run.paused_ms
+    with new.running(brokers.session), other.running(brokers.session):
+        in_state(brokers, "other", "running")
+        assert in_state(brokers, "new", "paused").run.paused_ms == paused_ms
+        assert new.attempts == []
+        assert admin.resume_job("new").state == "running"
+    with newest.running(brokers.session):
+        in_state(brokers, "newest", "running")
+
+
+def test_later_reports_keep_the_time_at_which_a_job_ended(brokers: Brokers) -> None:
+    copy = Copy("once")
+    copy.ends = True
+    with copy.running(brokers.session):
+        first = in_state(brokers, "once", "ended")
+    last = read_status(brokers, "once")
+    assert last.run.ended_ms == first.run.ended_ms < last.reported_ms
+    earlier = replace(last, health="idle", run=Run(ended_ms=last.run.ended_ms - 5 * 3600_000))
+    assert re.match(r"it ended 5(\.0)? ?h", next(remarks_on(earlier)))

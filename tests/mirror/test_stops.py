@@ -7,10 +7,14 @@ from mirror_helpers import Pair, create, delete_records, read, send
 from test_lost_records import copy_directory, put_back
 from test_mirroring import COMPACTED, compact_until
 
+from raftlog import Admin
 from raftlog.client.errors import ClientError
+from raftlog.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_STOP_CONFIG
 from raftlog.jobs.mirror import mirror as mirror_module
 from raftlog.jobs.mirror import same_offsets
+from raftlog.jobs.mirror.losses import Reason, Stop
 from raftlog.jobs.mirror.same_offsets import SameOffsets
+from raftlog.jobs.mirror.topics import MirroredPartition
 from raftlog.testing import Cluster
 from tests.jobs.deciding import Attempts
 from tests.waiting import PATIENT, eventually
@@ -87,9 +91,26 @@ def test_one_request_accepts_one_restore_of_all_partitions(pair, topic, tmp_path
             fill(value)
             shown.append(job.run(*shown))
             assert "repeat records" in shown[-1].losses[0]
-            assert "each other partition" in shown[-1].losses[0]
+            assert "The partitions 0, 1 must" in shown[-1].losses[0]
             assert not job.run(*shown).losses
     assert values(pair.target, topic, 0) == values(pair.target, topic, 1) == ["a0", "b0", "c0"]
+
+
+def test_a_partition_that_diverges_after_the_stop_is_not_accepted(pair, topic, tmp_path) -> None:
+    with Cluster(1, PATIENT) as source:
+        servers = source.bootstrap_servers
+        job = Attempts(pair.target, mirror=topic, into=topic, to=pair.target, **{"from": servers})
+        create(servers, topic, 2)
+        for partition in (1, 0):
+            copy_directory(source, tmp_path / str(partition))
+            send(servers, topic, 1, value="lost", partition=partition)
+        shown = job.run()
+        for partition in (0, 1):
+            put_back(source, tmp_path / str(partition))
+            send(servers, topic, 1, value="new", partition=partition)
+            shown = job.run(shown)
+            assert shown.losses[0].startswith(f"{topic}-{partition}:")
+            assert "The partitions" not in shown.losses[0]
 
 
 @pytest.mark.parametrize("is_merged", [False, True], ids=["same offsets", "new offsets"])
@@ -184,3 +205,21 @@ def test_each_refused_topic_is_named(pair: Pair, topic: str) -> None:
     for printed in (error, pair.copy(f"{topic}.?", status=1)):
         assert f"{topic}.a" in printed
         assert f"{topic}.b" in printed
+
+
+def test_lost_tombstones_stay_accepted_after_a_restart(pair, topic, monkeypatch) -> None:
+    job = Attempts(pair.target, mirror=topic, to=pair.target, **{"from": pair.source})
+    create(pair.source, topic, **COMPACTED)
+    send(pair.source, topic, 1)
+    job.run()
+    stop = Stop(Reason.TOMBSTONES, 0, "too late")
+    with Admin(pair.target) as admin:
+        configs = {MIRROR_CAUGHT_UP_CONFIG: 1, MIRROR_STOP_CONFIG: stop.encode()}
+        admin.alter_configs("topic", topic, configs=configs)
+    # From here on, the mirror never counts as caught up.
+    monkeypatch.setattr(MirroredPartition, "_reach_mark", lambda _partition: None)
+    assert not job.run(eventually(lambda: (shown := job.run()).losses and shown)).losses
+    for _ in range(2):
+        send(pair.source, topic, 1)
+    compact_until(pair, topic, lambda records: records[0][0] >= 2)
+    assert not job.run().losses

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from typing import Any
 
 from raftlog.doctor.findings import Finding
-from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.reports import JobStatus, idle_since_ms
 from raftlog.text.display import counted, duration_text, iso_time, size_text
 
 from ...terminal.output import print_table, print_text
@@ -35,7 +35,7 @@ def remarks_on(job: JobStatus) -> Iterator[str]:
     """Yield what the table has no column for."""
     if job.health == "idle":
         behind = f", and is {counted(job.lag_records, 'record')} behind" if job.lag_records else ""
-        age_s = time.time() - (job.run.paused_ms or job.reported_ms) / 1000
+        age_s = time.time() - idle_since_ms(job) / 1000
         event = "was paused" if job.state == "paused" else "ended"
         yield f"it {event} {time_span(age_s)} ago{behind}"
     if job.run.cluster is not None:

@@ -75,5 +75,10 @@ def _print_changes(result: Reload) -> None:
     for name in map(printable, result.stopped):
         remove = shell_command("raftlog", "jobs", "remove", names=[name])
         print_text(f"{name} keeps its position and any slot. If it will never run again: {remove}")
+    if result.started and result.stopped:
+        print_text(
+            "A renamed job keeps a pause, unless it is a capture or copies to or from another "
+            "place. `raftlog jobs` shows its state"
+        )
     for warning in result.warnings:
         print_warning(printable(warning))

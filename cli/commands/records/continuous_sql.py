@@ -73,7 +73,7 @@ def continuous_task(session: CommandSession, options: Options, form: str) -> Tas
         targets=(options.target, errors_topic_of(options.target)) if options.target else (),
         work_id=work_id_of(options.target),
         interval_s=options.interval_s,
-        renew_position=lambda: _renew_position(session, options),
+        renew_position=lambda _links: _renew_position(session, options),
     )
 
 

@@ -20,6 +20,7 @@ from raftlog.jobs.runtime.job_file import NAME
 from raftlog.jobs.runtime.work import Decisions, Destination, OnReport, Task, Work, work_id_of
 from raftlog.jobs.sink import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
 from raftlog.jobs.sink.destinations import Tables, job_name_of, matching, published
+from raftlog.jobs.sink.paused import renew_groups
 from raftlog.records.schemas.declared_types import parse_declaration, without_topic
 from raftlog.system.memory import release_large_buffers, share_heap
 from raftlog.text.display import counted
@@ -204,6 +205,7 @@ def sink(
         default_name=_table_name_of(destination),
         work_id=work_id_of(*astuple(published(destination))),
         destination=published(destination),
+        renew_position=lambda links: renew_groups(session, links),
         interval_s=interval_s,
     )
 

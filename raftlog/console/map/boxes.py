@@ -16,7 +16,7 @@ from raftlog.pipeline.links import label_of
 from raftlog.pipeline.order import reached, step_rank
 from raftlog.pipeline.owners import is_bookkeeping
 from raftlog.pipeline.problems import CAUSES, Cause, Problem
-from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.reports import JobStatus, idle_since_ms
 from raftlog.text.display import counted, duration_text
 
 from .survey import Survey
@@ -122,7 +122,7 @@ class _Builder:
         box.problems = self._survey.problems[job.name]
         box.health = job.health
         if job.state in ("ended", "paused"):
-            box.age_s = self._age_s(job.run.paused_ms or job.reported_ms)
+            box.age_s = self._age_s(idle_since_ms(job))
         if job.run.cluster is not None:
             self._connect_to_cluster(box, job.run.cluster, job.run.topics)
             return

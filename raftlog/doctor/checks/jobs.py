@@ -10,7 +10,13 @@ from raftlog.config.topic import keeps_every_key
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG
 from raftlog.pipeline.owners import STORED_STOP
 from raftlog.pipeline.problems import CAUSES, Cause, Form, Problem, explains_state, form_of
-from raftlog.pipeline.reports import JobStatus, level_of, notes_of, with_variable_names
+from raftlog.pipeline.reports import (
+    JobStatus,
+    idle_since_ms,
+    level_of,
+    notes_of,
+    with_variable_names,
+)
 from raftlog.pipeline.verdict import has_stopped
 from raftlog.records.captured.erasure import NO_RETENTION, alter_command
 from raftlog.text.display import counted, duration_text, iso_time, printable, size_text
@@ -155,10 +161,10 @@ def job_notes(facts: Facts) -> Iterator[str]:
     for job in facts.jobs or ():
         yield from (printable(f"job {job.name}: {note}") for note in notes_of(job))
         if job.state == "paused":
-            yield f"job {job.name} was paused at {iso_time(job.run.paused_ms or job.reported_ms)}"
+            yield f"job {job.name} was paused at {iso_time(idle_since_ms(job))}"
         elif job.health == "idle" and job.lag_records:
             behind = counted(job.lag_records, "record")
-            yield f"job {job.name} ended at {iso_time(job.reported_ms)}, and is {behind} behind"
+            yield f"job {job.name} ended at {iso_time(idle_since_ms(job))}, and is {behind} behind"
 
 
 def _stopped_mirror_topics(facts: Facts) -> Iterator[Finding]:

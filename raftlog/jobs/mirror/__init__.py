@@ -10,7 +10,7 @@ and may be killed at any time.
     losses.py        the reasons for which a topic stops
     old_copies.py    moves the copy of a deleted topic to another name
     reporting.py     the lag, and the warnings
-    paused.py        measures the source during a pause
+    paused.py        finds losses and near retention during a pause
     standstills.py   notices topics whose records wait
     promotion.py     ends a mirror, and opens its topics for producers
     differences.py   what the copies lack: configs, replicas, and what was left behind

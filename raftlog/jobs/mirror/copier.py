@@ -265,7 +265,7 @@ class Copier:
             problem = f"has other records than the target at offset {last.offset}"
             raise diverged(partition.key, problem)
         if is_complete:
-            partition.note_compared()
+            partition.unconfirmed = None
 
     def _check_tombstones(self, partition: MirroredPartition) -> None:
         """Raise Stop if compaction may have removed the tombstone of a copied record."""
@@ -284,8 +284,7 @@ class Copier:
         position = (partition.key, partition.offset, partition.last_timestamp_ms)
         doubt = Doubt(event_of("tombstones", topic.source.origin, position))
         stop = Stop(Reason.TOMBSTONES, partition.key.partition, problem, doubt)
-        if (accepted := topic.accepted) and accepted.reason is Reason.TOMBSTONES:
-            stop = accepted  # It is about all partitions, until they have caught up.
+        stop = topic.accepted_tombstones or stop
         if not self._options.accepts(stop.doubt(topic.source.name)):
             raise stop
         self._note_gap(partition.key.topic, verdict.problem)

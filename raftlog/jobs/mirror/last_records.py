@@ -16,8 +16,8 @@ from raftlog.records.fetching.ranges import offsets_of, records_in
 from raftlog.records.fetching.unpacking import Batches
 from raftlog.records.text.lines import Consumed
 
-from .source import or_raise
-from .target import LastRecord
+from .source import Bounds, or_raise
+from .target import LastRecord, Position
 
 # The first limit is small, because the link may be slow. It grows while batches do not fit.
 PARTITION_BYTES_FIRST: Final = 16 * 1024
@@ -109,3 +109,15 @@ def has_copy(brokers: Brokers, key: TopicPartition, wanted: LastRecord) -> bool:
         record.timestamp_ms == time_ms and LastRecord.of(record).digest == wanted.digest
         for record in records_in(brokers, key, offsets)
     )
+
+
+def is_prefix(source: Brokers, key: TopicPartition, position: Position, bounds: Bounds) -> bool:
+    """True if the source still has the log that was copied up to a position. Raises ClientError."""
+    last = position.last
+    if position.offset > bounds.end:
+        return False
+    if last is None or last.offset < bounds.start:
+        return True  # Retention has emptied an idle partition, so nothing can be compared.
+    offsets = range(last.offset, last.offset + 1)
+    found = or_raise(last_records(source, {key: offsets})[key])
+    return found is not None and LastRecord.of(found) == last

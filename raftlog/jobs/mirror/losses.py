@@ -1,12 +1,14 @@
 """The reasons for which a mirror stops a topic, each with the way to continue.
 
 The target stores a stop as the text `1 REASON PARTITION PROBLEM`, where 1 is the version.
-A mirror appends ` (loss ID)`, which earlier releases read as a part of the problem.
+A mirror appends ` (partitions 0 3)` if several have diverged, and then ` (loss ID)`. Earlier
+releases read both as a part of the problem.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from enum import StrEnum
 from typing import Final
 
@@ -16,6 +18,8 @@ from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.pipeline.owners import STORED_STOP
 from raftlog.text.shell import shell_command, with_options
 
+LISTED_MAX: Final = 50  # A longer list of partitions would leave no room for advice in a status.
+WITH_PARTITIONS: Final = re.compile(r"(.*) \(partitions((?: [0-9]{1,10})+)\)", re.DOTALL)
 WITH_ID: Final = re.compile(rf"(.*) \(loss {ID.pattern}\)", re.DOTALL)
 
 
@@ -36,14 +40,27 @@ class Stop(PossibleLoss):
         super().__init__(problem)
         self.reason = reason
         self.partition = partition
+        self.partitions = [partition]  # All that are known to have diverged.
         self.found = found  # How the mirror that has found the loss has identified it.
 
     def doubt(self, source: TopicName) -> Doubt:
         doubt = self.found or Doubt(event_of(source, self.encode()))
         return doubt._replace(may_grow=self.reason is Reason.DELETED)
 
+    def with_partitions(self, source: TopicName, others: Sequence[int]) -> Stop:
+        """Return a stop that is also about other partitions. It needs its own acceptance."""
+        partitions = sorted({*self.partitions, *others})
+        if partitions == self.partitions:
+            return self
+        doubt = Doubt(event_of(self.doubt(source).event, partitions))
+        stop = Stop(self.reason, self.partition, str(self), doubt)
+        stop.partitions = partitions
+        return stop
+
     def encode(self) -> str:
         suffix = f" (loss {self.found.id})" if self.found else ""
+        if len(self.partitions) > 1:
+            suffix = f" (partitions {' '.join(map(str, self.partitions))}){suffix}"
         return f"1 {self.reason} {self.partition} {self}{suffix}"
 
     @classmethod
@@ -54,7 +71,12 @@ class Stop(PossibleLoss):
         if found := STORED_STOP.fullmatch(text):
             parts = WITH_ID.fullmatch(found[3])
             doubt = Doubt(parts[2], int(parts[3])) if parts else None
-            return cls(Reason(found[1]), int(found[2]), parts[1] if parts else found[3], doubt)
+            problem = parts[1] if parts else found[3]
+            listed = WITH_PARTITIONS.fullmatch(problem)
+            stop = cls(Reason(found[1]), int(found[2]), listed[1] if listed else problem, doubt)
+            if listed:
+                stop.partitions = list(map(int, listed[2].split()))
+            return stop
         return cls(Reason.UNKNOWN, 0, f"the target has a stop of an unknown kind: {text}")
 
     def can_be_accepted(self, *, keeps_offsets: bool) -> bool:
@@ -64,7 +86,13 @@ class Stop(PossibleLoss):
         return self.reason is not Reason.UNKNOWN
 
     def explain(
-        self, consent: Consent, *, source: TopicName, target: TopicName, keeps_offsets: bool
+        self,
+        consent: Consent,
+        *,
+        source: TopicName,
+        target: TopicName,
+        keeps_offsets: bool,
+        repeated: Sequence[int] = (),
     ) -> str:
         """Return the problem and the advice. With new offsets, other sites may share `target`."""
         if self.reason is Reason.UNKNOWN:
@@ -76,10 +104,13 @@ class Stop(PossibleLoss):
         if self.reason is Reason.TOMBSTONES:
             other_way = f". {new_copy(target)}" if keeps_offsets else ""
             return f"{self}. To keep such keys, {accepting(consent, source)}{other_way}"
-        text = f"{self}. To continue, and repeat records, {accepting(consent, source)}"
-        if self.reason is Reason.DIVERGED and consent.decisions.job:
-            text += f". That also holds for each other partition of {source} that differs"
-        return text
+        text = str(self)
+        if self.reason is Reason.DIVERGED and len(repeated) > 1:
+            numbers = ", ".join(map(str, repeated[:LISTED_MAX]))
+            if len(repeated) > LISTED_MAX:
+                numbers += f" and {len(repeated) - LISTED_MAX:,} more"
+            text += f". The partitions {numbers} must be copied again"
+        return f"{text}. To continue, and repeat records, {accepting(consent, source)}"
 
 
 def accepting(consent: Consent, name: TopicName) -> str:

@@ -18,7 +18,7 @@ import itertools
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -50,6 +50,7 @@ from .copier import Copier
 from .differences import other_settings, positions_left_out
 from .followers import Followers
 from .groups import ends_of
+from .last_records import is_prefix
 from .losses import Reason, Stop, diverged
 from .old_copies import OldCopies, is_side_topic, refusals_if_emptied
 from .options import MirrorOptions, matches
@@ -113,7 +114,6 @@ class Mirror:
         self._old_copies = OldCopies(target, options, copy, say)
         self._replaced: set[TopicName] = set()  # Their old copies are being set aside.
         self._gaps: set[tuple[TopicName, str]] = set()
-        self._uncompared: dict[TopicName, dict[int, Doubt]] = {}  # See `MirroredTopic`.
         self._is_done = False
         self._observed_s = 0.0
         self._survey_numbers = itertools.count()
@@ -291,6 +291,7 @@ class Mirror:
                     is_last
                     or self._old_copies.has_news
                     or any(map(_must_store, self.topics.values()))
+                    or any(map(self._has_passed_loss, self.topics.values()))
                 )
                 if time.monotonic() >= due_s or (is_urgent and self._error is None):
                     due_s = time.monotonic() + self._options.interval_s
@@ -377,9 +378,13 @@ class Mirror:
         for name, topic in self.topics.items():
             if topic.state not in (State.STOPPING, State.STORING):
                 continue
+            is_new = topic.state is State.STOPPING
             topic.state = State.STORING
             assert topic.stop is not None
             try:
+                if is_new and topic.stop.reason is Reason.DIVERGED:
+                    others = list(self._diverged_partitions(topic.source))
+                    topic.stop = topic.stop.with_partitions(name, others)
                 if topic.stop.reason is Reason.TOMBSTONES and topic.stored_ms != LONG_AGO_MS:
                     # Mirrors and targets of earlier releases know only this form of a stop.
                     self._target.note_caught_up(name, LONG_AGO_MS)
@@ -389,6 +394,22 @@ class Mirror:
                 raise
             except ClientError as error:
                 topic.warning = f"a new mirror may miss the stop of {name}, because: {error}"
+
+    def _diverged_partitions(self, source: SourceTopic) -> Iterator[int]:
+        """Compare all partitions, so that one restore needs one decision. Raises ClientError.
+
+        A partition that can't be compared now gets its own stop when it starts again.
+        """
+        if self._target.keeps_offsets or source.compacts:
+            return  # No partition can be copied again, or all must be.
+        positions = self._target.positions(source.partitions)
+        with suppress(ClientError):
+            for key, bounds in bounds_in(self._source, source.partitions).items():
+                position = positions[key]
+                if isinstance(position, ClientError) or isinstance(bounds, ClientError):
+                    continue
+                if not is_prefix(self._source, key, position, bounds):
+                    yield key.partition
 
     def _definitions_left_out(self, names: set[TopicName]) -> list[TopicName]:
         """Return the topics among `names` that describe captured topics, and are not mirrored.
@@ -504,7 +525,6 @@ class Mirror:
             renamed = "" if name == source.name else f" into {name}"
             self._say_once(f"mirroring {source.name}{renamed}, {how}")
         topic.source = source
-        topic.uncompared = self._uncompared.get(source.name, {})
         topic.follows_retention = target.follows_retention
         # Keep the warning of `_store_stops` while the target refuses the stop.
         if topic.state is not State.STORING or target.stop is not None:
@@ -512,6 +532,8 @@ class Mirror:
 
         # Obey the stored stop, unless this mirror has found one that must replace it.
         topic.accepted = accepted
+        if accepted and accepted.reason is Reason.TOMBSTONES:
+            topic.accepted_tombstones = accepted
         if accepted:
             self._say_once(f"accepting the stop of {source.name}: {target.stop}")
         if target.stop is not None and not accepted and topic.state is not State.STOPPING:
@@ -531,14 +553,9 @@ class Mirror:
 
     def _go_back(self, source: SourceTopic, stop: Stop) -> None:
         """Copy a log again, because it is unknown where the target begins to differ from it."""
-        # Other partitions are compared when they start, but compaction may remove that evidence.
-        keys = source.partitions
-        if not source.compacts:
-            keys = [TopicPartition(source.name, stop.partition)]
+        keys = [TopicPartition(source.name, each) for each in source.partitions_to_repeat(stop)]
         with asking("target"):
             self._target.go_back(source.name, [key.partition for key in keys])
-        everywhere = dict.fromkeys(range(source.partition_count), stop.doubt(source.name))
-        self._uncompared.setdefault(source.name, everywhere).pop(stop.partition, None)
         names = ", ".join(map(str, keys))
         self._say(f"{stop}; copying {names} again from the start, which repeats records")
 
@@ -627,14 +644,34 @@ class Mirror:
         age_ms = topic.caught_up_ms - (topic.stored_ms or 0)
         deletes_ms = topic.source.retention.deletes_ms
         is_old = deletes_ms is not None and age_ms > STORED_AGE_SHARE * deletes_ms
-        # An accepted stop stays until the loss is passed. Otherwise other mirrors find it again.
-        has_passed = topic.accepted is not None and complete_ms > 0
+        has_passed = self._has_passed_loss(topic)
+        if complete_ms:
+            topic.accepted_tombstones = None
+        elif has_passed and topic.accepted_tombstones:
+            topic.caught_up_ms = wall_ms()  # The next run must not find the same loss again.
         is_clearing = self._options.accepts_loss and self._options.until_end and age_ms > 0
         if is_new or is_old or has_passed or is_clearing:
             self._target.note_caught_up(topic.source.name, topic.caught_up_ms)
             topic.stored_ms = topic.caught_up_ms
         if has_passed and topic.is_active:
             self._target.note_stop(topic.source.name, None)
+            topic.accepted = None
+
+    def _has_passed_loss(self, topic: MirroredTopic) -> bool:
+        """True if an accepted stop can be cleared, because no mirror would find it again.
+
+        A request holds only for this run, so its stop is cleared as early as possible. A run with
+        --accept-loss catches up first, because a waiting mirror would take the topic over.
+        """
+        if topic.accepted is None or not topic.is_active:
+            return False
+        if topic.stored_ms is None and not _has_begun(topic):
+            return False
+        if self._options.accepts_loss:
+            return all(each.complete_ms for each in topic.partitions)
+        return all(
+            each.offset is not None and each.offset >= each.skip_offset for each in topic.partitions
+        )
 
     def _wanted_start(self, partition: MirroredPartition) -> Offset:
         start = partition.first_offset
@@ -713,10 +750,7 @@ class Mirror:
             topic.caught_up_ms = min(topic.caught_up_ms, max(last.timestamp_ms, 1))
 
         is_comparable = last is not None and last.offset >= bounds.start
-        if is_comparable:
-            partition.unconfirmed = last
-        else:
-            partition.note_compared()
+        partition.unconfirmed = last if is_comparable else None
         partition.is_last_seen = False
         partition.has_records = last is not None
         partition.note_last_timestamp(-1 if last is None else last.timestamp_ms)

@@ -48,7 +48,11 @@ def summarize(
             continue
         name = topic.source.name
         text = stop.explain(
-            consent, source=name, target=topic.target_name, keeps_offsets=keeps_offsets
+            consent,
+            source=name,
+            target=topic.target_name,
+            keeps_offsets=keeps_offsets,
+            repeated=topic.source.partitions_to_repeat(stop),
         )
         losses[name] = PossibleLoss(text)
         if stop.can_be_accepted(keeps_offsets=keeps_offsets):

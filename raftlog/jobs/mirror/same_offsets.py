@@ -40,7 +40,7 @@ from raftlog.records.fetching.request_size import RequestSize
 from raftlog.records.identity import Move, encode_moves, moves_in
 
 from .batches import Piece, pieces_of
-from .last_records import last_records
+from .last_records import is_prefix, last_records
 from .losses import Stop, new_copy
 from .options import MirrorOptions
 from .source import (
@@ -183,22 +183,12 @@ class SameOffsets:
         bounds = bounds_in(self._source, topic.partitions)
         for key, position in positions.items():
             source = or_raise(bounds.get(key, Bounds(0, 0, 0)))
-            if not self._is_prefix(key, or_raise(position), source):
+            if not is_prefix(self._source, key, or_raise(position), source):
                 raise PossibleLoss(
                     f"{key}: the source was restored or moved, and lacks the last records of "
                     f"{target.name}. If another mirror has taken over, stop this mirror. "
                     f"{new_copy(target.name)}"
                 )
-
-    def _is_prefix(self, key: TopicPartition, position: Position, source: Bounds) -> bool:
-        last = position.last
-        if position.offset > source.end:
-            return False
-        if last is None or last.offset < source.start:
-            return True  # Retention has emptied an idle partition, so nothing can be compared.
-        offsets = range(last.offset, last.offset + 1)
-        found = or_raise(last_records(self._source, {key: offsets})[key])
-        return found is not None and LastRecord.of(found) == last
 
     def note_caught_up(self, topic: TopicName, time_ms: int) -> None:
         self._set(topic, MIRROR_CAUGHT_UP_CONFIG, str(time_ms))

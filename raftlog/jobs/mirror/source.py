@@ -121,6 +121,10 @@ class SourceTopic:
         """How long records stay after a TRUNCATE, if it has the name and configs of a table."""
         return cut_period_ms_of(self.configs) if places_of(self.name) else None
 
+    def partitions_to_repeat(self, stop: Stop) -> list[int]:
+        """Return what an accepted divergence copies again. Compaction may hide a difference."""
+        return list(range(self.partition_count)) if self.compacts else stop.partitions
+
     @property
     def is_purged(self) -> bool:
         """True for a repartition topic of Kafka Streams, which deletes only processed records."""

@@ -67,9 +67,8 @@ class MirroredTopic:
     accepted: Stop | None = None  # The target has this stop, and this mirror copies past its loss.
     # By partition, the deleted offsets that the user has given up.
     given_up: Mapping[int, range] = field(default_factory=dict)
-    # One restore makes many partitions diverge, but a stop shows only the first. Its acceptance
-    # holds for each of the others until that one has been compared with the target.
-    uncompared: dict[int, Doubt] = field(default_factory=dict)
+    # An accepted loss of tombstones is about all partitions, until they have caught up.
+    accepted_tombstones: Stop | None = None
     warning: str | None = None
     follows_retention: bool = False  # The target has the retention of the source.
 
@@ -79,7 +78,8 @@ class MirroredTopic:
 
     def stop_at(self, stop: Stop) -> None:
         """Stop copying. A diverged log replaces a lesser reason, which could be accepted."""
-        if self.is_active or stop.reason is Reason.DIVERGED:
+        has_diverged = self.stop is not None and self.stop.reason is Reason.DIVERGED
+        if self.is_active or (stop.reason is Reason.DIVERGED and not has_diverged):
             self.stop = stop
             self.state = State.STOPPING
 
@@ -134,12 +134,7 @@ class MirroredPartition:
     def divergence(self, last: LastRecord | None) -> Doubt:
         """Identify the loss if the source lacks the last copied record, which may be unknown."""
         position = last or (self.offset, self.last_timestamp_ms)
-        own = Doubt(event_of("diverged", self.topic.source.origin, self.key, position))
-        return self.topic.uncompared.get(self.key.partition, own)
-
-    def note_compared(self) -> None:
-        self.unconfirmed = None
-        self.topic.uncompared.pop(self.key.partition, None)
+        return Doubt(event_of("diverged", self.topic.source.origin, self.key, position))
 
     def fail(self, error: ClientError, cluster: str | None) -> None:
         """Give the partition back to the surveyor, which reads its position after a backoff.

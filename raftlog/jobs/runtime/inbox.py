@@ -25,6 +25,7 @@ from raftlog.protocol.acls import Operation
 
 from .background import quiet_brokers
 from .job_file import Job
+from .renaming import inherited_report
 from .retries import is_transient
 from .work import Task
 
@@ -54,6 +55,8 @@ class Inbox:
         self.home = Feed()
         # The copy of its report at home. It is all that a job knows if it starts without a link.
         self.home_report: JobStatus | None = None
+        self.inherited_report: JobStatus | None = None  # Set if it was paused under another name.
+        self._may_inherit = True
         self._job = job
         self._task = task
         self._is_closed = threading.Event()
@@ -104,7 +107,11 @@ class Inbox:
         topic = job_topic(self._job.name)
         # Ask first, because a refused fetch would count as a denial in the cluster.
         feed.is_denied = bool(lacking_rights(brokers, [topic], [Operation.READ]))
-        if feed.is_denied or not partition_count_of(brokers, topic):
+        if feed.is_denied:
+            return
+        if feed is self.own and self._may_inherit:
+            self._inherit_pause(brokers)
+        if not partition_count_of(brokers, topic):
             return
         if feed is self.home and not self._is_listed(brokers):
             return
@@ -124,6 +131,13 @@ class Inbox:
             is_new = requests.newest not in (feed.newest, copied)
             if is_new and feed is self.home and not self._is_listed(brokers):
                 return
+
+    def _inherit_pause(self, brokers: Brokers) -> None:
+        """The pause keeps its serial, so any later request to this job ends it."""
+        last = self.inherited_report = inherited_report(brokers, self._job, self._task.work_id)
+        if last is not None:
+            self.own.newest = Request(serial=last.run.heard_serial, action="pause")
+        self._may_inherit = False
 
     def _is_listed(self, brokers: Brokers) -> bool:
         """False if the name belongs to another job in the cluster of the runner."""

@@ -11,6 +11,7 @@ import time
 from dataclasses import replace
 
 from raftlog.pipeline.problems import Problem
+from raftlog.pipeline.questions import ids_in
 from raftlog.pipeline.reports import WORKING_STATES, JobState, JobStatus
 
 from .health import Health
@@ -24,6 +25,7 @@ class Observed:
         self.id: str | None = secrets.token_hex(8)  # None once the process ends for good.
         self.decisions = Decisions()  # What the work has not carried out yet.
         self.complete_ms: int | None = None
+        self.ended_ms: int | None = None
         self._repaired_count: int | None = None
         self.lock = threading.Lock()  # For `health`.
         self.health = Health(now_s=time.monotonic())
@@ -72,6 +74,7 @@ class Observed:
         run = replace(
             status.run,
             complete_ms=self.complete_ms,
+            ended_ms=self.ended_ms if status.state == "ended" else None,
             is_repairing=self.decisions.repairs,
             repaired_count=self._repaired_count,
         )
@@ -84,6 +87,7 @@ def gist_of(status: JobStatus) -> tuple[object, ...]:
         status.state,
         status.lag_s is None,
         {(each.code, each.subject) for each in status.problems},
+        ids_in(status.problems, "loss"),
         status.run.turn,
         status.run.heard_serial,
         status.run.is_repairing,

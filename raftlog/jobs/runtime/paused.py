@@ -57,7 +57,8 @@ class Paused(Observed):
             stored = None
             with suppress(NotAuthorized):  # The pause has then come from the runner's cluster.
                 stored = stored_status(brokers, name)
-            if stored is not None:
+            # A report from before the work began knows less than that of the job's old name.
+            if stored is not None and (stored.links or not (self._last and self._last.links)):
                 self._last = stored
                 self._last_s = time.monotonic()
                 self._paused_ms = stored.run.paused_ms or self._paused_ms
@@ -80,7 +81,7 @@ class Paused(Observed):
         wait_s = RENEW_DELAY_S
         while self._task.renew_position is not None and not self._must_stop.wait(wait_s):
             try:
-                self._task.renew_position()
+                self._task.renew_position(self._last.links if self._last else ())
                 self._has_renewal_failed = False
             except (ClientError, RaftlogError, OSError):
                 self._has_renewal_failed = True
@@ -95,6 +96,10 @@ class Paused(Observed):
         status = replace(status, state="paused", run=replace(status.run, paused_ms=self._paused_ms))
         last = self._last
         if last is not None and (last.kind, last.destination) == (status.kind, status.destination):
+            if self._measured is not None and not self._measured.notes:
+                # A complete measurement has the present size of each loss.
+                others = (each for each in last.problems if each.code is not Cause.POSITION_LOST)
+                last = replace(last, problems=tuple(others))
             status = _with_findings(status, last, age_s=time.monotonic() - self._last_s)
         if self._has_renewal_failed:
             status = with_notes(status, NOT_RENEWED)
@@ -117,7 +122,7 @@ class Paused(Observed):
         )
         # The last process may have measured the same.
         news = (each for each in found.problems if each not in status.problems)
-        return with_problems(status, news)
+        return with_notes(with_problems(status, news), *found.notes)
 
 
 def _with_findings(status: JobStatus, last: JobStatus, *, age_s: float) -> JobStatus:

@@ -182,7 +182,7 @@ class _Instance:
             last = (
                 self._reporter.status(turn)
                 if isinstance(turn, _Worker)
-                else self._inbox.home_report
+                else self._inbox.inherited_report or self._inbox.home_report
             )
             return Paused(self._task, last)
         if not (self._is_active and is_for_turn):
@@ -262,6 +262,7 @@ class _Worker(Observed):
         with suppress(Stopped):
             self._retries.run(self._attempt, self._must_stop.is_set, on_retry=self._note_failure)
         if not self.is_pausing:
+            self.ended_ms = int(time.time() * 1000)
             with self.lock:
                 self.health.note_end()
         self.has_begun = True

@@ -10,6 +10,7 @@ losses.py        stops or recovers if that position does not hold
 taking_back.py   moves the rows of lost records to the table of bad records
 open_records.py  finds the bad records that the sink reports
 progress.py      reports the lag to the job, and to a consumer group
+paused.py        keeps that group from expiring during a pause
 turns.py         lets several sinks share threads
 destinations.py  tells which topics a sink has, and the table of each one
 checks.py        finds what would keep a sink from working, for `raftlog jobs check`
