@@ -22,7 +22,7 @@ class SettingFields:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, SettingFields) or type(other) is not type(self):
             return NotImplemented
-        return self._compared() == other._compared()
+        return self is other or self._compared() == other._compared()
 
     def __hash__(self) -> int:
         return hash(self._compared())
