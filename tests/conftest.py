@@ -13,11 +13,13 @@ import re
 import signal
 import threading
 from collections.abc import Generator, Iterator
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 import pytest
+import typer.main
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
@@ -41,6 +43,9 @@ if hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_I
 # Clients may outlive their test. What they log then would end up in the next one.
 for client in ("kafka", "aiokafka"):
     logging.getLogger(client).setLevel(logging.CRITICAL + 1)
+
+# For each command line, typer would evaluate the annotations of every loaded command four times.
+typer.main.get_params_from_function = lru_cache(maxsize=512)(typer.main.get_params_from_function)
 
 # For each test with Hypothesis, without and with a TEST_SEED.
 EXAMPLES = 50

@@ -8,14 +8,9 @@ from __future__ import annotations
 import contextlib
 import sys
 import tempfile
-from functools import lru_cache
 from unittest import mock
 
 from raftlog_cli.main import run
-from typer.utils import get_params_from_function
-
-# In each run, typer would evaluate the annotations of every loaded command four times.
-cached_parameters = lru_cache(maxsize=512)(get_params_from_function)
 
 
 def run_here(*arguments: str, stdin: str = "", status: int = 0) -> tuple[str, str]:
@@ -37,7 +32,6 @@ def outcome_of(*arguments: str, stdin: str = "") -> tuple[int, str, str]:
         )
         given.write(stdin)
         given.seek(0)
-        stack.enter_context(mock.patch("typer.main.get_params_from_function", cached_parameters))
         with mock.patch.multiple(sys, stdin=given, stdout=out, stderr=err):
             found = run(list(arguments))
         out.seek(0)
