@@ -137,7 +137,10 @@ os.kill(os.getpid(), 9)
         eventually(lambda: fork.status() == psutil.STATUS_ZOMBIE)
 
 
-def test_the_modules_of_all_kinds_allow_a_fork(tmp_path: Path) -> None:
+def test_the_modules_of_all_kinds_allow_a_fork(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("OPENBLAS_NUM_THREADS", raising=False)  # CI sets it for all processes.
     job = Job("all", "sql", dict.fromkeys(prepared.MODULES, True))
     # These have random numbers or credentials from the time of their import.
     unwanted = {"numpy.random", "pyiceberg.catalog"}
