@@ -20,12 +20,12 @@ from tests.seeds import sized
 RUN_TIMEOUT_S = 600.0
 SEED = 1
 RATE = 120  # Writes per second. The disk errors need so many to fill segments.
-LOWER_RATES = {"kill-one": 60, "pause-leader": 60, "growth": 40, "kill-everything": 60}
+LOWER_RATES = {"one-node": 40, "growth": 40, "kill-everything": 40}
 
 # One round of a few seconds each; the scenarios that come with raftlog wait longer between their
 # steps.
 SCENARIOS = {
-    "kill-one": """
+    "one-node": """
         [[parts]]
         name = "kill-controller"
         title = "the active controller is killed"
@@ -35,11 +35,12 @@ SCENARIOS = {
         name = "kill-leader"
         title = "the leader of most partitions is killed"
         steps = [{ after_s = 1, do = "kill", nodes = "leader" }, { after_s = 2, do = "start" }]
+
+        [[parts]]
+        name = "pause-leader"
+        title = "the leader of most partitions is paused"
+        steps = [{ after_s = 1, do = "pause", nodes = "leader" }, { after_s = 5, do = "resume" }]
     """,
-    "pause-leader": (
-        '[[steps]]\nafter_s = 1\ndo = "pause"\nnodes = "leader"\n[[steps]]\nafter_s = 5\n'
-        'do = "resume"\n'
-    ),
     "disk-errors": '[settings]\n"log.segment.bytes" = 4096\n'
     '"replica.high.watermark.checkpoint.interval.ms" = 1000\n'
     '[[steps]]\nafter_s = 3\ndo = "corrupt"\nnodes = "leader"\n[[steps]]\ndo = "scrub"\n'
@@ -81,10 +82,10 @@ def chaos(directory: Path, *arguments: str) -> tuple[int, list[dict[str, Any]], 
     return done.returncode, [json.loads(line) for line in done.stdout.splitlines()], done.stderr
 
 
-SHORT = "kill-one"
+SHORT = "one-node"
 # In CI, test_cli_growth.py adds and removes a real broker, and test_lost_disks.py replaces disks.
 MARKS = {SHORT: (), "growth": pytest.mark.soak}
-PARTS = {SHORT: ["kill-controller", "kill-leader"]}
+PARTS = {SHORT: ["kill-controller", "kill-leader", "pause-leader"]}
 COPYING = "kill-everything"  # It also has transactions, and consumers that read from followers.
 
 

@@ -73,7 +73,8 @@ def test_an_ordinary_test_misses_the_bug_of_the_example() -> None:
 
 @pytest.mark.long
 def test_the_simulation_finds_it_and_shows_the_crash_that_leads_to_it() -> None:
-    failure = failure_of(run_example)
+    # These are the default seeds. Seed 7 is first, because it has few faults to reduce.
+    failure = failure_of(run_example, seeds=(7, *range(10)))
     lines = str(failure).splitlines()
     assert lines[0].startswith("at_least_once: 'order ")
     assert lines[0].endswith("was never handled")

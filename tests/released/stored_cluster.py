@@ -166,6 +166,7 @@ class StoredCluster:
             enable_auto_commit=False,
             enable_partition_eof=True,
             auto_offset_reset="error",
+            fetch_wait_max_ms=50,  # The reader waits this long at the end of each partition.
         )
         consumer = Consumer(settings | {"isolation.level": isolation, "check.crcs": True})
         found = {}

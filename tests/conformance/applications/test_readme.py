@@ -35,7 +35,7 @@ WITH_SCHEMA = (
     "echo '{}' | raftlog produce payments --registry local --schema payment.avsc",
 )
 
-# CI sets UV_PROGRAM for the first installation of each test. `--soak` repeats them with pip alone.
+# CI sets UV_PROGRAM, so only the advised installations use pip. `--soak` uses pip for all.
 pytestmark = [pytest.mark.long, pytest.mark.seeded]
 
 
@@ -144,17 +144,20 @@ def test_the_tour(tree: Path) -> None:
 
 
 def test_the_small_installation_runs_the_example_and_says_what_it_lacks(tree: Path) -> None:
-    subprocess.run([sys.executable, "-m", "venv", tree / ".venv"], check=True, timeout=TIMEOUT_S)
     uv = os.environ.get("UV_PROGRAM")
+    create = [sys.executable, "-m", "venv", tree / ".venv"]
+    if uv:
+        create.append("--without-pip")  # uv installs pip below, without compiling all of it.
+    subprocess.run(create, check=True, timeout=TIMEOUT_S)
     pip = shlex.join([uv, "pip"]) if uv else "pip"
-    shell(f"{pip} install -e . pytest confluent-kafka", tree)
+    shell(f"{pip} install -e . pip pytest confluent-kafka", tree)
     shell("pytest test_example.py", tree)
     # The installation follows later changes of the clone.
     (tree / "raftlog" / "docs" / "later.md").write_text("# Later\n", encoding="utf-8")
     shell("raftlog docs later", tree)
 
     # From here on, only an installed copy is left.
-    shell("pip install .", tree)
+    shell(f"{pip} install .", tree)
     for name in ("raftlog", "cli", "pyproject.toml"):
         (tree / name).rename(tree / f"{name}.gone")
     shell("pytest test_example.py", tree)

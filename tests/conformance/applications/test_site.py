@@ -129,27 +129,40 @@ def test_a_page_fits_on_a_phone(page: Page, path: str) -> None:
     assert page.evaluate("[...document.images].every(image => image.naturalWidth > 0)")
 
 
-@pytest.mark.usefixtures("address")  # Its build installs the generator, which the copy can't do.
-@pytest.mark.parametrize("target", ["missing.md", "#missing"])
-def test_a_broken_link_fails_the_build(target: str, tmp_path: Path) -> None:
+@pytest.fixture
+def tree(address: str, tmp_path: Path) -> Path:
+    """A copy of the source tree whose manual has one page.
+
+    The build for `address` installs the generator, which the copy can't do.
+    """
     tree = tmp_path / "tree"
     shutil.copytree(ROOT / "scripts", tree / "scripts")
     shutil.copy(ROOT / "pyproject.toml", tree)
     docs = tree / "raftlog" / "docs"
     docs.mkdir(parents=True)
     (docs / "aliases.json").write_text("{}", encoding="utf-8")
-    (docs / "index.md").write_text(f"# Manual\n\n[A link]({target})\n", encoding="utf-8")
+    (docs / "index.md").write_text("# Manual\n", encoding="utf-8")
+    return tree
 
+
+@pytest.mark.parametrize("target", ["missing.md", "#missing"])
+def test_a_broken_link_fails_the_build(target: str, tree: Path, tmp_path: Path) -> None:
+    index = tree / "raftlog" / "docs" / "index.md"
+    index.write_text(f"# Manual\n\n[A link]({target})\n", encoding="utf-8")
     built = build_site(tmp_path / "site", root=tree)
     assert built.returncode != 0
     assert f"link '{target}'" in built.stderr
 
 
-def test_the_error_page_works_under_a_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_error_page_works_under_a_path(
+    tree: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("SITE_URL", "https://example.com/raftlog/")
-    built = build_site(tmp_path)
+    built = build_site(tmp_path / "site", root=tree)
     assert built.returncode == 0, built.stderr
-    assert 'href="/raftlog/manual.css"' in (tmp_path / "404.html").read_text(encoding="utf-8")
+    assert 'href="/raftlog/manual.css"' in (tmp_path / "site" / "404.html").read_text(
+        encoding="utf-8"
+    )
 
 
 def test_a_directory_with_other_files_is_not_emptied(tmp_path: Path) -> None:

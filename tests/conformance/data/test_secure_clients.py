@@ -310,8 +310,10 @@ def java(safe: Safe, tool: str, mechanism: str, *arguments: str) -> str:
 @pytest.mark.parametrize("mechanism", LOGINS)
 @pytest.mark.halved
 def test_java(safe: Safe, mechanism: str) -> None:
-    java(safe, "TopicCommand", mechanism, "--create", "--topic", f"java-{mechanism}")
-    assert f"java-{mechanism}" in java(safe, "TopicCommand", mechanism, "--list")
+    output = java(safe, "TopicCommand", mechanism, "--create", "--topic", f"java-{mechanism}")
+    assert f"Created topic java-{mechanism}" in output
+    if mechanism == "PLAIN":  # Each tool is a new JVM, and the list does not depend on the login.
+        assert "java-PLAIN" in java(safe, "TopicCommand", mechanism, "--list")
 
 
 @pytest.mark.long

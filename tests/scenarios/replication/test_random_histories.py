@@ -17,6 +17,7 @@ from raftlog.core.replication.leader import LeaderState
 
 SEEDS = 300
 SEEDS_TO_FIND_A_BUG_MAX = 6000
+LIKELY_SEED = 1917  # It shows the rarest bug, AdmitsBelowEpochStart.
 STEPS = 300
 IN_FLIGHT_MAX = 6
 
@@ -327,17 +328,15 @@ def with_leader(leader_state: type[LeaderState]) -> type[Node]:
     [
         with_leader(CountsShrunkIsrAtOnce),
         with_leader(IgnoresPendingExpansion),
-        # Needs thousands of seeds.
-        pytest.param(with_leader(AdmitsBelowEpochStart), marks=pytest.mark.long),
+        with_leader(AdmitsBelowEpochStart),
         TruncatesToHighWatermark,
         CountsFetchesOfAnyEpoch,
     ],
     ids=lambda node_type: node_type.__name__,
 )
 def test_planted_bugs_are_found(node_type: type[Node]) -> None:
-    assert any(run(seed, node_type)[1] for seed in range(SEEDS_TO_FIND_A_BUG_MAX)), (
-        "no history showed the bug"
-    )
+    seeds = (LIKELY_SEED, *range(SEEDS_TO_FIND_A_BUG_MAX))
+    assert any(run(seed, node_type)[1] for seed in seeds), "no history showed the bug"
 
 
 def test_a_reassignment_that_completes_too_early_is_found() -> None:

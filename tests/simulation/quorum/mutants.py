@@ -217,9 +217,9 @@ PLANTED: Final[dict[str, Planted]] = {
     ),
     "mark_not_lowered": Planted(mark_not_lowered),
     "damaged_voter_votes": Planted(damaged_voter_votes, run=run_damaged_voters),
-    "epochs_unchecked": Planted(epochs_unchecked, run=run_damaged_voters),
+    "epochs_unchecked": Planted(epochs_unchecked, run=run_damaged_voters, first_seed=13),
     "checksums_ignored": Planted(checksums_ignored, run=run_damaged_voters),
-    "older_vote_trusted": Planted(older_vote_trusted, run=run_damaged_voters),
+    "older_vote_trusted": Planted(older_vote_trusted, run=run_damaged_voters, first_seed=33),
     "snapshot_sent_unchecked": Planted(snapshot_sent_unchecked, run=run_damaged_snapshot),
     "scrub_repairs_no_segment": Planted(
         scrub_repairs_no_segment, run=run_damaged_voters, first_seed=20
