@@ -16,7 +16,7 @@ from tests.queues.workers import QUICK_RETRIES
 from tests.seeds import sized
 from tests.waiting import PATIENT, WAIT_S, eventually
 
-ROUNDS = sized(ci=3, soak=6)
+ROUNDS = sized(ci=2, soak=6)  # Two rounds kill one node, and then all nodes.
 JOBS_PER_ROUND = 300
 WORKER = """
 import sys, time, raftlog
@@ -66,9 +66,10 @@ def test_each_job_is_done_or_a_dead_letter(tmp_path: Path, kills: bool) -> None:
         workers[turn % 3] = start()
 
     rng = Random(1)
+    node_count = 3 if kills else sized(ci=1, soak=3)  # A deployment disturbs only the workers.
     (tmp_path / "done").touch()
     with (
-        running_cluster(3, settings={} if kills else PATIENT) as cluster,
+        running_cluster(node_count, settings={} if kills else PATIENT) as cluster,
         Admin(cluster.bootstrap_servers, timeout_s=60) as admin,
     ):
         admin.create_topic("jobs", partitions=3)

@@ -36,6 +36,8 @@ long = pytest.mark.long
 ROW_COUNT = 4000
 LARGE_ROW_COUNT = 1200
 PARTITION_COUNT = 3
+# In CI, tests/contract kills the sink that upserts into Iceberg.
+LAKES = sized(ci=("delta",), soak=FORMATS)
 SINK_INTERVAL_S = sized(ci=3, soak=1)  # Each commit to a lake rewrites most of its rows.
 BATCH_BYTES = 32 * 1024  # About 50 events, so that small tables take many commits.
 # The pause keeps snapshots and transactions long enough to be killed in, also on a fast machine.
@@ -206,7 +208,7 @@ def test_a_standby_takes_over_from_a_killed_job(pipeline: Pipeline, tmp_path: Pa
 
 
 class Chaos:
-    """A capture and three sinks in their own processes."""
+    """A capture and its sinks in their own processes."""
 
     def __init__(
         self, pipeline: Pipeline, nodes: LocalCluster, directory: Path, stack: ExitStack
@@ -218,7 +220,7 @@ class Chaos:
         self._stack = stack
         self._rng = Random(SEED)
         self._copy = Database(self._database.server, "postgres")
-        self._lakes = [Lake(form, directory / form / "items") for form in FORMATS]
+        self._lakes = [Lake(form, directory / form / "items") for form in LAKES]
         self._sinks: list[Process] = []
         options = ("--partitions", str(PARTITION_COUNT), "-b", pipeline.servers)
         arguments = ("capture", self._database.url, "items", *options)

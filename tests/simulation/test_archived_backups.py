@@ -25,7 +25,7 @@ from raftlog.slices import at_once
 from raftlog.storage.archive.archived_backups import list_backups, read_head, read_reports
 from raftlog.storage.compaction.compaction_round import CompactionRound
 from raftlog.testing.simulation.memory_store import StoreFault
-from tests.seeds import seeds
+from tests.seeds import seeds, sized
 from tests.simulation.cluster.archive.scenes import (
     BATCH_BYTES,
     BROKER_CONFIGS,
@@ -458,7 +458,7 @@ async def test_each_head_has_the_keys_of_the_log_although_compaction_runs(
     rng = random.Random(seed)
     watch = TierWatch(scene.cluster, {TOPIC: -1})
     checked = set()
-    until_s = scene.cluster.loop.time() + 25
+    until_s = scene.cluster.loop.time() + sized(ci=15, soak=25)
     scene.store.slow_s = 0.4
 
     def check_heads() -> None:

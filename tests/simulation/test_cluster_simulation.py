@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.testing.simulation.schedule import Fault
+from tests.seeds import sized
 from tests.simulation.cluster.plans import Plan, plan
 from tests.simulation.cluster.simulate import Outcome, run_plan, simulate
 from tests.simulation.cluster.standby_runs import run_unclean
@@ -76,10 +77,11 @@ REGRESSIONS = {
         ),
     ),
 }
+TRACED_SEED = sized(ci=2, soak=3)
 HASH_OF_SEED = f"""
 import logging; logging.disable(logging.CRITICAL)
 from tests.simulation.cluster.simulate import simulate
-print(simulate(3, faults_until_s={SHORT_S}).trace_hash)
+print(simulate({TRACED_SEED}, faults_until_s={sized(ci=SHORTEST_S, soak=SHORT_S)}).trace_hash)
 """
 
 
@@ -108,7 +110,7 @@ def test_one_run_with_random_faults() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize(
     "seeds",
-    [(2, 4, 5, 7, 8), pytest.param(range(2, 2 + RUNS), marks=pytest.mark.soak)],
+    [(4, 5, 7), pytest.param(range(2, 2 + RUNS), marks=pytest.mark.soak)],
     ids=["short runs", "all runs"],
 )
 def test_random_faults(seeds: Sequence[int]) -> None:
@@ -133,6 +135,7 @@ def test_a_controller_that_is_cut_off_does_not_confirm_that_a_config_is_deleted(
 
 
 @pytest.mark.long
+@pytest.mark.seeded
 def test_a_seed_gives_the_same_trace_in_every_process() -> None:
     """The trace must not depend on the order of sets, on object addresses, or on what ran before in
     the process.
@@ -147,4 +150,4 @@ def test_a_seed_gives_the_same_trace_in_every_process() -> None:
         timeout=300,
         check=True,
     )
-    assert run.stdout.strip() == checked_run(3).trace_hash
+    assert run.stdout.strip() == checked_run(TRACED_SEED).trace_hash

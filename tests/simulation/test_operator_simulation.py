@@ -12,13 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.seeds import sized
 from tests.simulation.cluster.operating.plans import EVENTS, only
 from tests.simulation.cluster.operating.run import run_plan, simulate
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
 ROOT = Path(__file__).resolve().parents[2]
-RUNS = 4  # Per test. The last one has the rules of Windows.
+RUNS = sized(ci=2, soak=4)  # Per test. The last one has the rules of Windows.
 SHORT_S = 15.0
 HASH_OF_SEED = f"""
 import logging; logging.disable(logging.CRITICAL)
@@ -28,6 +29,7 @@ print(simulate(3, faults_until_s={SHORT_S}).trace_hash)
 
 
 @pytest.mark.parametrize("first", [1, pytest.param(1 + RUNS, marks=pytest.mark.soak)])
+@pytest.mark.seeded
 def test_no_acknowledged_record_is_lost(first: int) -> None:
     for seed in range(first, first + RUNS):
         windows = seed == first + RUNS - 1

@@ -23,13 +23,13 @@ from raftlog import Admin, ClientError
 from raftlog.records.schemas.codec import Codec
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.seeds import seeds
+from tests.seeds import seeds, sized
 from tests.tables.evolving_schemas import Avro, Dialect, Fields, JsonSchema, Protobuf, meaning_of
 from tests.tables.lakes import FORMATS, Lake
 from tests.tables.test_read import fields_of, read
 
 pytestmark = pytest.mark.filterwarnings("error::RuntimeWarning")
-VERSIONS = 5
+VERSIONS = sized(ci=3, soak=5)
 
 
 def is_text_of(cell: Any, number: Any) -> bool:

@@ -16,6 +16,7 @@ from raftlog.jobs.query.stored_rows import ROW_ID, StoredRows
 from raftlog.jobs.query.touched_keys import Part, TouchedKeys
 from raftlog.jobs.query.view_rows import ViewRows
 from raftlog.jobs.runtime.work import Obstacle
+from tests.seeds import sized
 
 COLUMNS = pa.schema(dict.fromkeys(("id", "x", "y"), pa.int64()))
 STORED = COLUMNS.append(pa.field(ROW_ID, pa.string()))
@@ -115,6 +116,7 @@ def generated(random: Random) -> tuple[str, list[str], list[str]]:
 @pytest.mark.parametrize(
     "seed", [0, 1, *(pytest.param(n, marks=pytest.mark.soak) for n in range(2, 20))]
 )
+@pytest.mark.seeded
 def test_generated_queries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:
         monkeypatch.setattr(stored_rows, "DELETED_BYTES_MIN", 0)
@@ -133,7 +135,7 @@ def test_generated_queries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
                     row = random.choices(values, k=2) if random.random() < 0.75 else None
                     bench.put(name, {random.randrange(6): row})
                 partial_count += bench.step().scope is not None and " join " in text
-        if partial_count and query_count >= 12:
+        if partial_count and query_count >= sized(ci=6, soak=12):
             return
     pytest.fail("hardly any join has computed only its touched keys")
 
