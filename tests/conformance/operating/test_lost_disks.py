@@ -113,7 +113,6 @@ def test_a_node_does_not_start_without_its_disk_until_a_new_one_is_accepted(oper
 
 @pytest.mark.long
 @pytest.mark.parametrize("loss", ["dropped from log.dirs", "log removed"])
-@pytest.mark.halved
 def test_a_lost_log_stays_offline_until_it_is_accepted(operator, loss):
     cluster = operator.cluster
     config = operator.cluster.nodes[1].config
