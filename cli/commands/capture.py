@@ -167,14 +167,14 @@ def capture(
             for table in options.tables
         ),
         fails_if_different=False,
-        measure=lambda _complete_ms: _measure(options),
+        measure=lambda _complete_ms: _measure(session, options),
     )
 
 
-def _measure(options: CaptureOptions) -> WorkReport:
+def _measure(session: CommandSession, options: CaptureOptions) -> WorkReport:
     from raftlog.jobs.capture.checks import measure_slot
 
-    return measure_slot(options)
+    return measure_slot(session, options)
 
 
 def _checked_prefix(given: str | None, url: str) -> str:

@@ -81,6 +81,11 @@ class StatusWriter:
         self._partition: PartitionClient | None = None
         self._last: JobStatus | None = None
 
+    @property
+    def last(self) -> JobStatus | None:
+        """The last report that was sent, with its completed links."""
+        return self._last
+
     def write(self, status: JobStatus, *, keeps_links: bool = False) -> None:
         """Append a report, and complete its links unless it `keeps_links`. Raises ClientError."""
         # After an error, the topic may be gone, and the producer's next sequence is not known.

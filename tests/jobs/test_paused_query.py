@@ -1,8 +1,9 @@
-"""The position of a paused query or sink does not expire."""
+"""The position of a paused or stopped query or sink does not expire."""
 
 from __future__ import annotations
 
 import queue
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from pathlib import Path
 
@@ -13,12 +14,17 @@ from raftlog import Admin, ClientError
 from raftlog.admin.queries.groups import stable_commits_of
 from raftlog.client.brokers import Brokers
 from raftlog.jobs.query.options import Options
-from raftlog.jobs.runtime import paused
-from raftlog.jobs.runtime.work import Task
+from raftlog.jobs.runtime import paused, renewal, runner
+from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.work import OnReport, PossibleLoss, Task, WorkReport
+from raftlog.pipeline.links import Link
 from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.status import StatusWriter
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.jobs.deciding import Attempts
+from tests.jobs.test_own_cluster import in_thread
+from tests.waiting import eventually
 
 QUERY = "SELECT n FROM orders"
 
@@ -49,7 +55,7 @@ def test_a_renewed_position_outlasts_the_retention_of_offsets(
 def test_a_failed_renewal_is_shown_and_retried(
     brokers: Brokers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(paused, "RENEW_DELAY_S", 0.01)
+    monkeypatch.setattr(renewal, "RENEW_DELAY_S", 0.01)
     status = JobStatus(name="q", kind="sql", state="running", host="a", reported_ms=1)
     shown: queue.Queue[JobStatus] = queue.Queue()
 
@@ -62,6 +68,35 @@ def test_a_failed_renewal_is_shown_and_retried(
     try:
         turn.recall(brokers, "q")
         assert not shown.get(timeout=30).warnings
-        assert paused.NOT_RENEWED in shown.get(timeout=30).warnings
+        assert renewal.NOT_RENEWED in shown.get(timeout=30).warnings
     finally:
         turn.stop()
+
+
+@pytest.mark.parametrize("is_partly", [False, True], ids=["at its start", "one topic"])
+def test_a_stopped_job_renews_its_groups(
+    is_partly: bool, brokers: Brokers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(renewal, "RENEW_DELAY_S", 0.01)
+    monkeypatch.setattr(renewal, "RENEW_INTERVAL_S", 0.05)
+    links = (Link(source="events", target="table", group="waits"),)
+    last = JobStatus(name="waits", kind="sink", state="ended", host="a", reported_ms=1, links=links)
+    StatusWriter(brokers).write(last)
+    renewed: queue.Queue[Sequence[Link]] = queue.Queue()
+
+    def work(is_stopped: Callable[[], bool], report: OnReport) -> None:
+        loss = PossibleLoss("records are gone")
+        if not is_partly:
+            raise loss
+        busy = Link(source="clicks", target="other", group="waits")
+        report(WorkReport(links=(*links, busy), problems=(loss.as_problem("events"),)))
+        eventually(is_stopped)
+
+    task = Task(
+        brokers.session, open=lambda: nullcontext(work), check=list, renew_position=renewed.put
+    )
+    job = Job("waits", "sink", {}, "/jobs.toml")
+    with in_thread(
+        lambda is_stopped, log: runner.run_job(job, task, is_stopped=is_stopped, log=log)
+    ):
+        assert tuple(eventually(lambda: renewed.get(timeout=30))) == links

@@ -10,11 +10,12 @@ from test_mirroring import COMPACTED, compact_until
 from raftlog import Admin
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_STOP_CONFIG
+from raftlog.jobs.mirror import copier, same_offsets
 from raftlog.jobs.mirror import mirror as mirror_module
-from raftlog.jobs.mirror import same_offsets
 from raftlog.jobs.mirror.losses import Reason, Stop
 from raftlog.jobs.mirror.same_offsets import SameOffsets
-from raftlog.jobs.mirror.topics import MirroredPartition
+from raftlog.jobs.mirror.topics import MirroredPartition, wall_ms
+from raftlog.jobs.runtime.work import WorkReport
 from raftlog.testing import Cluster
 from tests.jobs.deciding import Attempts
 from tests.waiting import PATIENT, eventually
@@ -207,7 +208,7 @@ def test_each_refused_topic_is_named(pair: Pair, topic: str) -> None:
         assert f"{topic}.b" in printed
 
 
-def test_lost_tombstones_stay_accepted_after_a_restart(pair, topic, monkeypatch) -> None:
+def stopped_at_tombstones(pair: Pair, topic: str, monkeypatch) -> tuple[Attempts, WorkReport]:
     job = Attempts(pair.target, mirror=topic, to=pair.target, **{"from": pair.source})
     create(pair.source, topic, **COMPACTED)
     send(pair.source, topic, 1)
@@ -218,7 +219,28 @@ def test_lost_tombstones_stay_accepted_after_a_restart(pair, topic, monkeypatch)
         admin.alter_configs("topic", topic, configs=configs)
     # From here on, the mirror never counts as caught up.
     monkeypatch.setattr(MirroredPartition, "_reach_mark", lambda _partition: None)
-    assert not job.run(eventually(lambda: (shown := job.run()).losses and shown)).losses
+    return job, eventually(lambda: (shown := job.run()).losses and shown)
+
+
+def test_tombstones_that_are_lost_after_an_acceptance_stop_again(pair, topic, monkeypatch) -> None:
+    job, shown = stopped_at_tombstones(pair, topic, monkeypatch)
+    for _ in range(2):
+        send(pair.source, topic, 1)
+    compact_until(pair, topic, lambda records: records[0][0] >= 2)
+    check = copier.Copier._check_tombstones
+
+    def check_two_days_later(self, partition: MirroredPartition) -> None:
+        eventually(lambda: partition.topic.accepted is None)
+        monkeypatch.setattr(copier, "wall_ms", lambda: wall_ms() + 2 * 86_400_000)
+        check(self, partition)
+
+    monkeypatch.setattr(copier.Copier, "_check_tombstones", check_two_days_later)
+    assert "delete.retention.ms" in "".join(job.run(shown).losses)
+
+
+def test_lost_tombstones_stay_accepted_after_a_restart(pair, topic, monkeypatch) -> None:
+    job, shown = stopped_at_tombstones(pair, topic, monkeypatch)
+    assert not job.run(shown).losses
     for _ in range(2):
         send(pair.source, topic, 1)
     compact_until(pair, topic, lambda records: records[0][0] >= 2)

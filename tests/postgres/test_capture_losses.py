@@ -15,6 +15,7 @@ import pytest
 from clusters.postgres_server import HOST, VERSIONS, PostgresServer, installations
 
 from raftlog.client.errors import Unreachable
+from raftlog.client.session import Session
 from raftlog.jobs.capture import events
 from raftlog.jobs.capture.checks import measure_slot
 from raftlog.jobs.capture.options import CaptureOptions
@@ -204,17 +205,27 @@ def test_it_outlasts_a_shutdown_and_a_crash_of_the_database(pipeline: Pipeline) 
         assert own.ops("orders") == "ruuu"
 
 
+def problems_in_a_pause(pipeline: Pipeline) -> list[Cause]:
+    name = pipeline.database.name
+    options = CaptureOptions(url=pipeline.database.url, name=name, prefix=name, tables=())
+    report = measure_slot(Session(pipeline.servers, timeout_s=30), options)
+    return [each.code for each in report.problems]
+
+
+def test_a_paused_capture_that_has_not_begun_misses_no_slot(pipeline: Pipeline) -> None:
+    assert problems_in_a_pause(pipeline) == []
+
+
 @pytest.mark.long
 def test_an_invalidated_slot(pipeline: Pipeline) -> None:
     with own_server(pipeline, max_slot_wal_keep_size="1MB") as own:
-        name = own.database.name
-        options = CaptureOptions(url=own.database.url, name=name, prefix=name, tables=())
         own.database.run(UPDATE, "SELECT pg_switch_wal()")
-        assert [each.code for each in measure_slot(options).problems] == [Cause.SLOT_LARGE]
+        assert problems_in_a_pause(own) == [Cause.SLOT_LARGE]
         own.database.run(*3 * [UPDATE, "SELECT pg_switch_wal()", "CHECKPOINT"])
-        assert [each.code for each in measure_slot(options).problems] == [Cause.POSITION_LOST]
+        assert problems_in_a_pause(own) == [Cause.POSITION_LOST]
         assert "has invalidated the slot" in own.capture("orders", "--accept-loss", status=1)
         own.database.run(f"SELECT pg_drop_replication_slot('raftlog_{own.database.name}')")
+        assert problems_in_a_pause(own) == [Cause.POSITION_LOST]
         check_stop_and_repair(own, "has no slot")
 
 

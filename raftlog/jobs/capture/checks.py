@@ -33,14 +33,17 @@ from .state import State, state_partition
 from .topics import ensure_definitions_topic, ensure_event_topic, ensure_state_topic, read_state
 
 
-def measure_slot(options: CaptureOptions) -> WorkReport:
+def measure_slot(session: Session, options: CaptureOptions) -> WorkReport:
     """Return the size and the problems of a paused capture's slot. Raises ClientError."""
     with database_errors(), closing(Database(options)) as database:
         slot = database.slot()
     if slot is None:
-        raise ClientError(f"the database has no slot {options.slot}")
-    if slot.is_lost:
-        detail = f"PostgreSQL has invalidated the slot {options.slot}, so changes are lost"
+        with Brokers(session) as brokers:
+            if not read_state(brokers, options.name).position.lsn:
+                return WorkReport()  # The capture has not begun, so it has nothing to lose.
+    if slot is None or slot.is_lost:
+        fate = "no longer has" if slot is None else "has invalidated"
+        detail = f"PostgreSQL {fate} the slot {options.slot}, so changes are lost"
         return WorkReport(problems=(Problem(Cause.POSITION_LOST, f"{options.prefix}.*", detail),))
     size_bytes = slot.retained_bytes or 0
     problems = []

@@ -645,10 +645,11 @@ class Mirror:
         deletes_ms = topic.source.retention.deletes_ms
         is_old = deletes_ms is not None and age_ms > STORED_AGE_SHARE * deletes_ms
         has_passed = self._has_passed_loss(topic)
-        if complete_ms:
+        if has_passed and topic.accepted_tombstones:
+            # The acceptance is a new beginning. Falling behind from here on is another loss.
+            topic.caught_up_ms = topic.caught_up_ms if complete_ms else wall_ms()
+        if has_passed or complete_ms:
             topic.accepted_tombstones = None
-        elif has_passed and topic.accepted_tombstones:
-            topic.caught_up_ms = wall_ms()  # The next run must not find the same loss again.
         is_clearing = self._options.accepts_loss and self._options.until_end and age_ms > 0
         if is_new or is_old or has_passed or is_clearing:
             self._target.note_caught_up(topic.source.name, topic.caught_up_ms)

@@ -67,7 +67,7 @@ class MirroredTopic:
     accepted: Stop | None = None  # The target has this stop, and this mirror copies past its loss.
     # By partition, the deleted offsets that the user has given up.
     given_up: Mapping[int, range] = field(default_factory=dict)
-    # An accepted loss of tombstones is about all partitions, until they have caught up.
+    # An accepted loss of tombstones is about all partitions, until its stop is cleared.
     accepted_tombstones: Stop | None = None
     warning: str | None = None
     follows_retention: bool = False  # The target has the retention of the source.

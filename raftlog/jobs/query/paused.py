@@ -1,4 +1,4 @@
-"""Keeps the position of a paused query. Brokers delete offsets that nobody commits again."""
+"""Keeps the position of a paused or stopped query. Offsets expire without commits."""
 
 from __future__ import annotations
 

@@ -16,6 +16,7 @@ runner.py      runs one job in its process: retries its work, and reports
 observed.py    collects what an instance reports while it works, waits or is paused
 inbox.py       follows the requests to pause, resume and restart
 paused.py      reports a paused job, and measures its source
+renewal.py     keeps the position of a paused or stopped job from expiring
 renaming.py    finds the pause that a job had under another name
 plain.py       reports a plain command as a job
 absences.py    reports the jobs that can't start to the cluster of their runner

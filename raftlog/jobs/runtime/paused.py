@@ -17,16 +17,11 @@ from raftlog.pipeline.reports import JobStatus, with_notes, with_problems
 from raftlog.pipeline.status import stored_status
 
 from .observed import Observed
+from .renewal import Renewal
 from .work import Task, WorkReport
 
 MEASURE_INTERVAL_S: Final = 30.0
 MEASURED_S_MAX: Final = 120.0  # A source that has not answered for this long is not watched.
-RENEW_DELAY_S: Final = 30.0  # Before the first renewal of a position, and after a failed one.
-RENEW_INTERVAL_S: Final = 1800.0  # A renewal interrupts a plain command with the same target.
-NOT_RENEWED: Final = (
-    "it can't commit its position, which expires after offsets.retention.minutes; "
-    "`raftlog jobs check` tests its rights"
-)
 
 
 class Paused(Observed):
@@ -40,10 +35,10 @@ class Paused(Observed):
         self._last_s = time.monotonic()
         self._paused_ms = (last.run.paused_ms if last else None) or int(time.time() * 1000)
         self._is_recalled = False
-        self._has_renewal_failed = False
         self._measured: WorkReport | None = None
         self._measured_s = time.monotonic()
         self._must_stop = threading.Event()
+        self._renewal = Renewal(task, self._must_stop)
         self._measurer = threading.Thread(target=self._measure, name="measure", daemon=True)
         if last is not None:
             self._measurer.start()
@@ -64,7 +59,7 @@ class Paused(Observed):
                 self._paused_ms = stored.run.paused_ms or self._paused_ms
             self._is_recalled = True
             # Only the active instance gets here, so a standby never renews.
-            threading.Thread(target=self._renew_position, name="renew", daemon=True).start()
+            self._renewal.keep(self._last.links if self._last else ())
         if self._measurer.ident is None:
             self._measurer.start()
         if self._last is not None:
@@ -76,16 +71,6 @@ class Paused(Observed):
                 self._measured = self._task.measure(self._complete_ms())
                 self._measured_s = time.monotonic()
             self._must_stop.wait(MEASURE_INTERVAL_S)
-
-    def _renew_position(self) -> None:
-        wait_s = RENEW_DELAY_S
-        while self._task.renew_position is not None and not self._must_stop.wait(wait_s):
-            try:
-                self._task.renew_position(self._last.links if self._last else ())
-                self._has_renewal_failed = False
-            except (ClientError, RaftlogError, OSError):
-                self._has_renewal_failed = True
-            wait_s = RENEW_DELAY_S if self._has_renewal_failed else RENEW_INTERVAL_S
 
     def _complete_ms(self) -> int:
         """Return since when records may wait. Without a known lag, only the pause counts."""
@@ -101,9 +86,7 @@ class Paused(Observed):
                 others = (each for each in last.problems if each.code is not Cause.POSITION_LOST)
                 last = replace(last, problems=tuple(others))
             status = _with_findings(status, last, age_s=time.monotonic() - self._last_s)
-        if self._has_renewal_failed:
-            status = with_notes(status, NOT_RENEWED)
-        return self._with_measurement(status)
+        return self._with_measurement(self._renewal.with_failure(status))
 
     def _with_measurement(self, status: JobStatus) -> JobStatus:
         age_s = time.monotonic() - self._measured_s

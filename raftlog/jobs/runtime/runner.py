@@ -39,6 +39,7 @@ from .observed import Observed, gist_of
 from .paused import Paused
 from .redaction import Redaction, without_strings
 from .relay import Relay, Sight
+from .renewal import Renewal
 from .retries import Retries
 from .standby import SESSION_S, Election
 from .work import Decisions, Obstacle, PossibleLoss, Stopped, Task, Work
@@ -151,7 +152,20 @@ class _Instance:
                 self._turn.note_failure(replace(failure, detail=detail))
         if self._is_active:
             self._reporter.tick(self._turn)
+            self._renew_if_stopped()
         return True
+
+    def _renew_if_stopped(self) -> None:
+        """Take the links from the stored report, because work may stop before it reports any."""
+        turn = self._turn
+        stored = self._reporter.stored
+        if not (isinstance(turn, _Worker) and stored):
+            return
+        if turn.has_finished and turn.look()[0] == "stopped":
+            turn.renewal.keep(stored.links)
+        elif stored.kind == "sink":  # A sink of a pattern stops each topic by itself.
+            stopped = {each.subject for each in stored.problems if each.code is Cause.POSSIBLE_LOSS}
+            turn.renewal.keep([link for link in stored.links if link.source in stopped])
 
     def _ends_turn(self, request: Request) -> bool:
         is_paused = isinstance(self._turn, Paused)
@@ -245,6 +259,7 @@ class _Worker(Observed):
         self._log = log
         self._retries = Retries(is_persistent=True)
         self._must_stop = threading.Event()
+        self.renewal = Renewal(task, self._must_stop)
         self._thread = threading.Thread(target=self._run, name="work", daemon=True)
         self._thread.start()
 
@@ -257,6 +272,9 @@ class _Worker(Observed):
         self._thread.join(STOP_S_MAX)
         if self._thread.is_alive():
             raise ClientError(f"the work has not stopped in {STOP_S_MAX:g} s")
+
+    def completed(self, status: JobStatus) -> JobStatus:
+        return self.renewal.with_failure(super().completed(status))
 
     def _run(self) -> None:
         with suppress(Stopped):
@@ -331,6 +349,10 @@ class Reporter:
     @property
     def has_written(self) -> bool:
         return self._written is not None
+
+    @property
+    def stored(self) -> JobStatus | None:
+        return self._writer.last
 
     def tick(self, worker: Observed) -> None:
         now_s = time.monotonic()

@@ -161,7 +161,7 @@ class Task:
     interval_s: float = 0  # For how long it may hold records back before it commits them.
     # Measures a source outside the cluster during a pause. It takes the `complete_ms` of `Run`.
     measure: Callable[[int], WorkReport] | None = None
-    # Keeps its groups from expiring during a pause. It takes the links of the last report.
+    # Keeps its groups from expiring in a pause or a stop. It takes the links of the last report.
     renew_position: Callable[[Sequence[Link]], None] | None = None
     # False for a capture. It has delivered all changes, and the sinks after it must still run.
     fails_if_different: bool = True

@@ -1,4 +1,4 @@
-"""Keeps the groups of a paused sink, from which others know its lag and its losses."""
+"""Keeps the groups of a paused or stopped sink, from which others know its lag and its losses."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ def renew_groups(session: Session, links: Sequence[Link]) -> None:
     This needs no fence, because a sink reads its position only from its table.
     """
     sources = grouped((link.group, link.source) for link in links if link.group)
+    if not sources:
+        return
     with Brokers(session) as brokers:
         for group, topics in sources.items():
             commits = commits_of(brokers, group)
