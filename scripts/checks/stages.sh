@@ -58,17 +58,28 @@ verdict() {  # See verdict.py.
   (cd scripts && TEST_RESULTS="$work/results" python -m checks.verdict "$@")
 }
 
+# without_services COMMAND…: Debian starts the service of each new package, unless this policy
+# forbids it. The tests start their own servers. The machine's policy is restored afterwards.
+without_services() (
+  policy=/usr/sbin/policy-rc.d
+  kept=$policy.before-raftlog
+  if [[ -e $policy && ! -e $kept ]]; then mv "$policy" "$kept" || exit; fi
+  trap 'if [[ -e $kept ]]; then mv "$kept" "$policy"; else rm -f "$policy"; fi' EXIT
+  printf '#!/bin/sh\nexit 101\n' >"$policy" && chmod +x "$policy" && "$@"
+)
+
 install_system_packages() {
   local package missing=()
-  for package in chromium curl gcc git iproute2 maven nftables pgbouncer \
-    postgresql python3-dev python3-venv systemd; do
+  for package in chromium collectd-core curl gcc git iproute2 libyajl2 maven mosquitto \
+    mosquitto-clients nftables pgbouncer postgresql python3-dev python3-venv systemd; do
     dpkg -s "$package" 2>/dev/null | grep '^Status: .* installed' >/dev/null || missing+=("$package")
   done
   command -v javac >/dev/null || missing+=(default-jdk-headless)
   if [[ "${missing[*]:-}" ]]; then
     echo "installing ${missing[*]}; that needs root on Debian"
     apt-get update -qq || return
-    DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends "${missing[@]}" || return
+    DEBIAN_FRONTEND=noninteractive without_services \
+      apt-get install -qq --no-install-recommends "${missing[@]}" || return
   fi
   # Debian's Python is optimized. It needs a third less time than one that pyenv has built.
   export PYTHON="${PYTHON:-/usr/bin/python3}"
