@@ -19,6 +19,8 @@ link is delayed_link.py.
 
 pipeline_map.py measures the console's map.
 
+http_input.py measures `raftlog http` beside the applications of http_yardsticks.py.
+
 disk.py measures a durable cluster on an imitated device.
 
 queues.py measures `raftlog.work` beside NATS JetStream, Celery and FastStream.

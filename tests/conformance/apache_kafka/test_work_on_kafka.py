@@ -1,8 +1,9 @@
-"""`raftlog.work` on Apache Kafka 4.4, which has no backoff."""
+"""`raftlog.work` on Apache Kafka 4.4, which has no backoff. `raftlog http` shares the node."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -10,12 +11,19 @@ import pytest
 
 from raftlog import Admin, ClientError, Reject, work
 from raftlog.testing import Cluster
+from tests.http_senders.traffic import check_http_input
 from tests.kafka_node import running_kafka
 from tests.mirror.mirror_helpers import Pair
 from tests.queues.deployments import check_deployments
 from tests.queues.later import check_jobs_for_later
 from tests.queues.workers import working
 from tests.waiting import eventually
+
+
+@pytest.fixture(scope="module")
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with running_kafka(tmp_path_factory.mktemp("kafka")) as address:
+        yield address
 
 
 def check_move_to_raftlog(servers: str) -> None:
@@ -41,7 +49,7 @@ def check_ordered_workers(servers: str, admin: Admin) -> None:
 
 @pytest.mark.long
 def test_an_outage_and_a_slow_job_cost_nothing(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    servers: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     tries = []
     done = []
@@ -56,7 +64,7 @@ def test_an_outage_and_a_slow_job_cost_nothing(
             raise ConnectionError
         done.append(int(job.value))
 
-    with running_kafka(tmp_path) as servers, Admin(servers, timeout_s=60) as admin:
+    with Admin(servers, timeout_s=60) as admin:
         admin.create_topic("jobs", partitions=2)
         admin.alter_configs("group", "jobs", configs={"share.record.lock.duration.ms": 15000})
         # Kafka also delivers the offsets of the transactions' markers.
@@ -72,3 +80,9 @@ def test_an_outage_and_a_slow_job_cost_nothing(
         check_jobs_for_later(servers, admin, "later")
     assert "the worker delays failed jobs itself" in caplog.text
     assert "lock" not in "".join(caplog.messages)
+
+
+@pytest.mark.long
+def test_records_arrive_over_http(servers: str, tmp_path: Path) -> None:
+    with Admin(servers, timeout_s=60) as admin:
+        check_http_input(servers, admin, tmp_path)

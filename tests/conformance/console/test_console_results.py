@@ -24,6 +24,7 @@ from raftlog.console.server import make_app
 from raftlog.console.serving import make_server
 from raftlog.testing import Cluster
 from tests.browser import CHROMIUM, QUIET, needs_chromium
+from tests.http_senders.pages import check_pages
 
 TIMEOUT_MS: Final = 60_000
 MARKUP: Final = "<img src=x>"
@@ -279,3 +280,9 @@ def test_a_captured_topic_shows_its_rows(page: Page, admin: Admin, tmp_path: Pat
     enter(page, "Current rows")
     expect(page.locator("#result th bdi")).to_have_text(["id", "item"])
     expect(page.locator("#result td.number")).to_have_text([str(n) for n in range(12) if n != 3])
+
+
+def test_only_an_allowed_page_sends_clicks_over_http(
+    page: Page, admin_cluster: Cluster, tmp_path: Path
+) -> None:
+    check_pages(page.context.browser, admin_cluster, tmp_path)
