@@ -1,0 +1,196 @@
+"""PURE: turns the body of a request into all of its records, or into one refusal."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.records.text.lines import Headers, Record
+from raftlog.text.decoding import encode_argument
+
+from . import envelopes
+from .json_cursor import VALUE_WORK, NotJson
+from .refusals import Refusal, bad_body, too_large
+from .request import Request, Steps
+from .signatures import Verifier
+from .unpacking import BODY_BYTES_MAX, Reserve, check_utf_8, in_utf_8, unlimited, unpacked
+from .values import SMALL_BYTES, json_values, key_in, lines
+
+RECORDS_PER_STEP: Final = 1000
+LINES_TYPE: Final = re.compile(r"application/(x-)?(ndjson|jsonl|json-?lines)")
+HEADER_NAME: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
+SECRET_HEADER: Final = re.compile(
+    r"authorization|authentication|auth$|cookie|token|secret|passw|credential|jwt"
+    r"|(api|access|auth|license)[-_]?key"
+)
+TOKEN_IN_URL: Final = re.compile(r"(?<=token=)[^&#\s]+")  # Proxies copy the URL into headers.
+
+
+class Splitter:
+    """The rules of one server for bodies, keys and headers."""
+
+    def __init__(
+        self,
+        *,
+        key_field: str | None = None,
+        kept_headers: Sequence[str] = (),
+        verifier: Verifier | None = None,
+    ) -> None:
+        """Raises InvalidArgument."""
+        for name in kept_headers:
+            _check_kept_header(name, is_signed=verifier is not None)
+        names = [*kept_headers, *(verifier.kept_headers if verifier else ())]
+        self._kept_headers = list(dict.fromkeys(name.lower() for name in names))
+        self._key_field = key_field
+        self._verifier = verifier
+
+    def is_envelope(self, request: Request) -> bool:
+        """True if the sender expects the answer of Confluent's REST Proxy."""
+        return request.media_type.startswith(envelopes.FAMILY) and not self._is_verbatim(request)
+
+    def records(
+        self, request: Request, body: bytes, *, now_s: float, reserve: Reserve = unlimited
+    ) -> Steps[list[Record]]:
+        """Unpack, verify and split a body. An empty array has no records. Raises Refusal."""
+        if request.query.get("split") not in (None, "none", "lines"):
+            raise bad_body("?split= must be none or lines; without it, JSON is split")
+        body = yield from unpacked(request, body, reserve)
+        if self._verifier is not None:
+            yield from self._verifier.check(request, body, now_s=now_s)
+        if not body:
+            raise bad_body("the body is empty; send the record's value as the body")
+        try:
+            records = yield from self._split(request, body, reserve)
+        except NotJson as error:
+            raise bad_body(
+                f"the body is labelled as JSON, but is {error}; "
+                "correct it, or add ?split=none to store it as it is"
+            ) from None
+        except UnicodeError:
+            raise bad_body(
+                "the body is not valid in its charset, which is UTF-8 by default; name the right "
+                "one, as in `Content-Type: application/json; charset=iso-8859-1`"
+            ) from None
+        if self._key_field is not None or self._kept_headers or "key" in request.query:
+            yield from self._add_keys_and_headers(request, records, reserve)
+        return records
+
+    def _is_verbatim(self, request: Request) -> bool:
+        return self._verifier is not None or request.query.get("split") == "none"
+
+    def _split(self, request: Request, body: bytes, reserve: Reserve) -> Steps[list[Record]]:
+        if self._is_verbatim(request):
+            return [Record(None, body, [])]
+        if self.is_envelope(request):
+            return (yield from _enveloped(request, body, reserve))
+        values = yield from _values(request, body, reserve)
+        records: list[Record] = []
+        headers: Headers = []
+        for start in range(0, len(values), RECORDS_PER_STEP):
+            if start:
+                yield
+            part = values[start : start + RECORDS_PER_STEP]
+            records += [Record(None, value, headers) for value in part]
+        return records
+
+    def _add_keys_and_headers(
+        self, request: Request, records: list[Record], reserve: Reserve
+    ) -> Steps[None]:
+        common_key = encode_argument(request.query.get("key", "")) or None
+        kept = self._headers_of(request)
+        added_bytes = len(common_key or b"")
+        added_bytes += sum(len(name) + len(value or b"") for name, value in kept)
+        if added_bytes * len(records) > BODY_BYTES_MAX:
+            raise too_large(
+                f"?key= and the kept headers add more than {BODY_BYTES_MAX >> 20} MiB "
+                "to the records; send smaller batches"
+            )
+        reserve(added_bytes * len(records))
+
+        work = 0
+        for index, record in enumerate(records):
+            value = record.value or b""
+            key = common_key if record.key is None else record.key
+            if key is None and self._key_field is not None:
+                key = yield from _required_key(value, self._key_field, index + 1)
+            headers = record.headers + kept if record.headers else kept
+            records[index] = Record(key, record.value, headers, record.partition)
+            work += len(value) + VALUE_WORK
+            if work >= SMALL_BYTES:
+                work = 0
+                yield
+
+    def _headers_of(self, request: Request) -> Headers:
+        return [
+            (name, TOKEN_IN_URL.sub("hidden", request.headers[name]).encode("latin-1"))
+            for name in self._kept_headers
+            if name in request.headers
+        ]
+
+
+def _enveloped(request: Request, body: bytes, reserve: Reserve) -> Steps[list[Record]]:
+    if request.media_type not in (envelopes.JSON_TYPE, envelopes.BINARY_TYPE):
+        raise Refusal(
+            415,
+            "body",
+            f"this envelope is not supported; use {envelopes.JSON_TYPE} or {envelopes.BINARY_TYPE}",
+        )
+    text = yield from in_utf_8(request, body, reserve)
+    yield from check_utf_8(text)
+    return (yield from envelopes.records_in(text, request.media_type))
+
+
+def _values(request: Request, body: bytes, reserve: Reserve) -> Steps[list[bytes]]:
+    """Recognize JSON by the body, because curl and browsers label it as a form or as text."""
+    if request.query.get("split") == "lines":
+        text = yield from in_utf_8(request, body, reserve)
+        return (yield from lines(text))
+    media_type = request.media_type
+    says_json = media_type.endswith(("/json", "+json"))
+    says_lines = not says_json and LINES_TYPE.fullmatch(media_type) is not None
+    try:
+        text = yield from in_utf_8(request, body, reserve)
+    except UnicodeError:
+        if says_json or says_lines:
+            raise
+        return [body]  # Binary data can begin like a byte order mark.
+    if not (says_json or says_lines or text[:SMALL_BYTES].lstrip().startswith((b"[", b"{"))):
+        return [body]
+    try:
+        values = yield from json_values(text)
+    except NotJson:
+        if says_json:
+            raise
+        return (yield from lines(text)) if says_lines else [body]
+    if not says_lines:  # One bad line must not cost a log shipper its batch.
+        yield from check_utf_8(text)
+    return values
+
+
+def _required_key(value: bytes, field: str, number: int) -> Steps[bytes]:
+    key = yield from key_in(value, field)
+    if key is None:
+        raise Refusal(
+            400,
+            "key",
+            f"record {number} has no key; send JSON with a field {field!r} that is not null, "
+            "or add ?key=KEY",
+        )
+    return key
+
+
+def _check_kept_header(name: str, *, is_signed: bool) -> None:
+    if not HEADER_NAME.fullmatch(name):
+        raise InvalidArgument("give each header to keep by its name alone, such as User-Agent")
+    lower = name.lower()
+    # With its signature, any reader of the topic could send a webhook again.
+    if SECRET_HEADER.search(lower) or (is_signed and "signature" in lower):
+        raise InvalidArgument(
+            f"can't keep the header {name}: readers of the topic would see a secret; leave it out"
+        )
+    if lower.startswith(envelopes.RESERVED_HEADERS):
+        raise InvalidArgument(
+            f"can't keep the header {name}: raftlog itself interprets it; use another name"
+        )

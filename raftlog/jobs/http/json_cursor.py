@@ -1,0 +1,155 @@
+"""PURE: walks through JSON of any size in short steps, and returns the bytes of its values.
+
+A parser holds the GIL until it is done, so it only ever gets a window of the text. The cursor
+enters a value that does not fit into the window, and gives the parser its members.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from itertools import count
+from typing import Final
+
+from .refusals import bad_body, too_large
+from .request import Steps
+
+DEPTH_MAX: Final = 100
+WINDOW_BYTES: Final = 16 * 1024
+BLANKS_MAX: Final = 2**20
+VALUE_WORK: Final = 50  # Visiting a value takes as long as parsing this many bytes.
+BLANKS: Final = re.compile(rb"[ \t\r\n]*")
+CHARACTERS: Final = re.compile(rb'(?:[^"\\\x00-\x1f]+|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*')
+CLOSING: Final = {b"[": b"]", b"{": b"}"}
+# It accepts NaN and Infinity, as raftlog's readers do. Numbers are not converted.
+PARSER: Final = json.JSONDecoder(parse_int=len, parse_float=len)
+
+
+class NotJson(ValueError):
+    def __init__(self, position: int) -> None:
+        super().__init__(f"not valid JSON at byte {position + 1:,}")
+
+
+class JsonCursor:
+    """A position in a text. Methods raise NotJson, and Refusal at a limit. UTF-8 is not checked."""
+
+    def __init__(self, text: bytes) -> None:
+        self.position = 0
+        self._text = text
+        self._depth = 0
+        self._window = ""
+        self._window_start = 0
+        self._work = 0  # Since the last pause, in bytes.
+
+    def peek(self) -> bytes:
+        """Skip blanks, and return the next byte. It is empty at the end."""
+        if self._text[self.position : self.position + 1].isspace():
+            if self._advance(BLANKS, BLANKS_MAX) == BLANKS_MAX:
+                raise too_large("the body has a MiB of blanks in a row; leave them out")
+        return self._text[self.position : self.position + 1]
+
+    def take(self, sign: bytes) -> bool:
+        """Pass `sign` if it is next."""
+        self.peek()
+        is_next = self._text.startswith(sign, self.position)
+        if is_next:
+            self.position += len(sign)
+        return is_next
+
+    def expect_end(self) -> None:
+        if self.peek():
+            raise NotJson(self.position)
+
+    def value(self) -> Steps[bytes]:
+        """Pass the next value, and return its bytes."""
+        self.peek()
+        start = self.position
+        yield from self.skip()
+        return self._text[start : self.position]
+
+    def skip(self) -> Steps[None]:
+        """Pass the next value."""
+        first = self.peek()
+        yield from self.pause_if_due()
+        if self._skip_in_window():
+            return
+        if first in CLOSING:
+            for _ in self.members():
+                yield from self.skip()
+            return
+        self._expect(b'"')
+        while self._advance(CHARACTERS, WINDOW_BYTES):
+            yield from self.pause_if_due()
+        self._end_string()
+
+    def members(self) -> Iterator[str]:
+        """Enter an object or array, and yield each name or index. The caller passes each value."""
+        closing = CLOSING[self.peek()]
+        self.position += 1
+        self._depth += 1
+        if self._depth > DEPTH_MAX:
+            raise bad_body(
+                f"the JSON is nested more than {DEPTH_MAX} levels deep; "
+                "flatten it, or add ?split=none to store the body as it is"
+            )
+        for index in count():
+            if self.take(closing):
+                break
+            if index:
+                self._expect(b",")
+            yield self._name() if closing == b"}" else str(index)
+        self._depth -= 1
+
+    def pause_if_due(self) -> Steps[None]:
+        self._work += VALUE_WORK
+        if self._work >= WINDOW_BYTES:
+            self._work = 0
+            yield
+
+    def _skip_in_window(self) -> bool:
+        """False if the next value is invalid, or may be too long or too deep."""
+        start = self.position - self._window_start
+        if start >= WINDOW_BYTES // 2 or not self._window:
+            # In Latin-1, the index of a character is that of its byte.
+            window = self._text[self.position : self.position + WINDOW_BYTES]
+            self._window = window.decode("latin-1")
+            self._window_start = self.position
+            start = 0
+        try:
+            _, end = PARSER.raw_decode(self._window, start)
+        except (ValueError, RecursionError):
+            self._work += len(self._window) - start
+            return False
+        self._work += end - start
+        brackets = self._window.count("[", start, end) + self._window.count("{", start, end)
+        if self._depth + brackets > DEPTH_MAX:
+            return False
+        self.position += end - start
+        return True
+
+    def _name(self) -> str:
+        self._expect(b'"')
+        start = self.position - 1
+        self._advance(CHARACTERS, WINDOW_BYTES)
+        self._end_string()
+        name: str = PARSER.raw_decode(self._text[start : self.position].decode(errors="replace"))[0]
+        self._expect(b":")
+        return name
+
+    def _end_string(self) -> None:
+        if not self._text.startswith(b'"', self.position):
+            raise NotJson(self.position)
+        self.position += 1
+
+    def _expect(self, sign: bytes) -> None:
+        if not self.take(sign):
+            raise NotJson(self.position)
+
+    def _advance(self, pattern: re.Pattern[bytes], size_bytes_max: int) -> int:
+        found = pattern.match(self._text, self.position, self.position + size_bytes_max)
+        assert found is not None
+        size_bytes = found.end() - self.position
+        self.position += size_bytes
+        self._work += size_bytes
+        return size_bytes

@@ -1,0 +1,34 @@
+"""PURE: a request without its body."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping
+from typing import Final, NamedTuple, TypeAlias, TypeVar
+from urllib.parse import parse_qsl
+
+T = TypeVar("T")
+# Work for `raftlog.slices`. It yields about once a millisecond, and never for a small body.
+Steps: TypeAlias = Generator[None, None, T]
+
+STEP_BYTES: Final = 256 * 1024  # One step unpacks, decodes or hashes this much.
+
+
+class Request(NamedTuple):
+    """The names of `headers` are in lower case, and their values are decoded as Latin-1."""
+
+    method: str
+    topic: str
+    headers: Mapping[str, str]
+    query: Mapping[str, str]
+
+    @property
+    def media_type(self) -> str:
+        return self.headers.get("content-type", "").partition(";")[0].strip().lower()
+
+
+def query_of(query_string: bytes) -> dict[str, str]:
+    """Parse the part of a URL after `?`. Bytes that are not UTF-8 become surrogates."""
+    if not query_string:
+        return {}
+    text = query_string.decode(errors="surrogateescape")
+    return dict(parse_qsl(text, keep_blank_values=True, errors="surrogateescape"))

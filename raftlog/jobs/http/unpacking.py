@@ -1,0 +1,123 @@
+"""PURE: decompresses a body, and converts its text to UTF-8."""
+
+from __future__ import annotations
+
+import codecs
+import io
+import json
+import re
+import zlib
+from collections.abc import Callable, Iterator
+from typing import Final, TypeAlias
+
+from raftlog.text.decoding import MARKS
+
+from .refusals import Refusal, bad_body, too_large
+from .request import STEP_BYTES, Request, Steps
+
+# Gets each number of bytes that a request needs beyond its body. It may raise Refusal.
+Reserve: TypeAlias = Callable[[int], None]
+
+BODY_BYTES_MAX: Final = 16 * 2**20
+PACKED_STEP_BYTES: Final = 16 * 1024
+GZIP_WINDOW: Final = 16 + zlib.MAX_WBITS
+CHARSET: Final = re.compile(r""";\s*charset\s*=\s*["']?([\w-]+)""")
+UTF_8_NAMES: Final = ("utf-8", "utf8", "us-ascii", "ascii")
+# Python also has codecs that are slow or not for text, so a sender can't choose freely.
+OTHER_CHARSETS: Final = re.compile(
+    r"utf-(16|32)[lb]e|iso-?8859-([1-9]|1[013-6])|latin-?1|(windows-|cp)125[0-8]"
+    r"|koi8-[ru]|shift[_-]jis|euc-(jp|kr)|gb(k|2312|18030)|big5"
+)
+BYTE_ORDER_MARKS: Final = tuple(MARKS)
+WIDE_JSON: Final = re.compile(rb"\0{0,3}[\[{\s]\0")  # UTF-16 or UTF-32 without a byte order mark.
+
+
+def unlimited(size_bytes: int) -> None:
+    """Reserve nothing."""
+
+
+def unpacked(request: Request, body: bytes, reserve: Reserve = unlimited) -> Steps[bytes]:
+    """Return the body without its Content-Encoding. Raises Refusal."""
+    encoding = request.headers.get("content-encoding", "").strip().lower()
+    # Some senders put their charset into this header.
+    if encoding in ("", "identity", "none", *UTF_8_NAMES):
+        return body
+    if encoding in ("gzip", "x-gzip"):
+        window = GZIP_WINDOW
+    elif encoding == "deflate":
+        # HTTP asks for zlib's header, but .NET's DeflateStream and others write none.
+        header = int.from_bytes(body[:2])
+        has_header = header & 0x0F00 == 0x0800 and header % 31 == 0
+        window = zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS
+    else:
+        raise Refusal(
+            415, "body", "this Content-Encoding is not supported; use gzip, deflate or none"
+        )
+    try:
+        return (yield from _joined(_inflated(body, window), reserve))
+    except (zlib.error, EOFError):
+        raise bad_body(
+            f"the body is not complete and valid {encoding}; "
+            "if it is not compressed, leave out Content-Encoding"
+        ) from None
+
+
+def _inflated(body: bytes, window: int) -> Iterator[bytes]:
+    """Yield the content of all members, in pieces of at most STEP_BYTES."""
+    source = io.BytesIO(body)
+    packed = b""
+    while packed := packed or source.read(PACKED_STEP_BYTES):
+        member = zlib.decompressobj(window)
+        while not member.eof:
+            packed = packed or source.read(PACKED_STEP_BYTES)
+            piece = member.decompress(packed, STEP_BYTES)
+            if not (packed or piece or member.eof):
+                raise EOFError
+            packed = member.unused_data if member.eof else member.unconsumed_tail
+            yield piece
+
+
+def in_utf_8(request: Request, body: bytes, reserve: Reserve) -> Steps[bytes]:
+    """Convert a body that has another charset or a byte order mark. Raises UnicodeError."""
+    named = CHARSET.search(request.headers.get("content-type", "").lower())
+    charset = named[1] if named else "utf-8"
+    if (
+        body.startswith(BYTE_ORDER_MARKS)
+        or WIDE_JSON.match(body)
+        or charset in ("utf-16", "utf-32")
+    ):
+        charset = json.detect_encoding(body)
+    elif not OTHER_CHARSETS.fullmatch(charset):
+        return body
+    pieces = (text.encode() for text in _decoded(body, charset))
+    return (yield from _joined(pieces, reserve))
+
+
+def check_utf_8(text: bytes) -> Steps[None]:
+    """Raises UnicodeError."""
+    if len(text) <= STEP_BYTES:
+        text.decode()
+        return
+    for _ in _decoded(text, "utf-8"):
+        yield
+
+
+def _decoded(body: bytes, charset: str) -> Iterator[str]:
+    decoder = codecs.getincrementaldecoder(charset)()
+    for start in range(0, len(body), STEP_BYTES):
+        end = start + STEP_BYTES
+        yield decoder.decode(body[start:end], final=end >= len(body))
+
+
+def _joined(pieces: Iterator[bytes], reserve: Reserve) -> Steps[bytes]:
+    content = io.BytesIO()  # Unlike a join, it needs no second copy at the end.
+    for index, piece in enumerate(pieces):
+        if content.tell() + len(piece) > BODY_BYTES_MAX:
+            raise too_large(
+                f"the unpacked body has more than {BODY_BYTES_MAX >> 20} MiB; send smaller batches"
+            )
+        reserve(len(piece))
+        content.write(piece)
+        if index:
+            yield
+    return content.getvalue()

@@ -1,0 +1,118 @@
+"""PURE: finds the values of records in a text, and the key in a value."""
+
+from __future__ import annotations
+
+import codecs
+import io
+from typing import Any, Final
+
+import msgspec
+
+from raftlog.records.text.lines import MISSING, field_of
+from raftlog.text import exact_json
+
+from .json_cursor import CLOSING, DEPTH_MAX, VALUE_WORK, WINDOW_BYTES, JsonCursor, NotJson
+from .refusals import too_large
+from .request import STEP_BYTES, Steps
+
+RECORDS_MAX: Final = 100_000
+SMALL_BYTES: Final = 32 * 1024  # A text of this size is parsed in one step.
+DOCUMENTS: Final = msgspec.json.Decoder(msgspec.Raw)
+ELEMENTS: Final = msgspec.json.Decoder(list[msgspec.Raw])
+
+
+def check_count(count: int, what: str = "records") -> None:
+    if count > RECORDS_MAX:
+        raise too_large(f"the request has more than {RECORDS_MAX:,} {what}; send smaller batches")
+
+
+def json_values(text: bytes) -> Steps[list[bytes]]:
+    """Return the elements of a single array, or else the documents. Raises NotJson, Refusal."""
+    if len(text) <= SMALL_BYTES and (values := _common_json_values(text)):
+        return values
+    cursor = JsonCursor(text)
+    first = cursor.peek()
+    start = cursor.position
+    if first == b"[":
+        values = []
+        for _ in cursor.members():
+            values.append((yield from cursor.value()))
+            check_count(len(values))
+        end = cursor.position
+        if not cursor.peek():
+            return values
+        values = [text[start:end]]
+    else:
+        values = [(yield from cursor.value())]
+    while cursor.peek():
+        cursor.take(codecs.BOM_UTF8)  # Files that were joined have one each.
+        if first not in CLOSING or cursor.peek() not in CLOSING:
+            raise NotJson(cursor.position)
+        values.append((yield from cursor.value()))
+        check_count(len(values))
+    return values
+
+
+def _common_json_values(text: bytes) -> list[bytes] | None:
+    """Split flat and strictly valid JSON much faster than the cursor, or return None."""
+    try:
+        if text.startswith(b"["):
+            values = list(map(bytes, ELEMENTS.decode(text)))
+        else:
+            values = list(map(bytes, DOCUMENTS.decode_lines(text)))
+            if not all(value.startswith(b"{") for value in values):
+                return None
+    except (ValueError, RecursionError):
+        return None
+    for value in values:
+        if len(value) >= 2 * DEPTH_MAX and value.count(b"[") + value.count(b"{") >= DEPTH_MAX:
+            return None
+    return values
+
+
+def lines(text: bytes) -> Steps[list[bytes]]:
+    """Return the lines that are not blank, without their ends. Raises Refusal."""
+    values = []
+    work = 0
+    for line in io.BytesIO(text):
+        if not line.isspace():
+            values.append(line.rstrip(b"\r\n"))
+            check_count(len(values))
+        work += len(line) + VALUE_WORK
+        if work >= STEP_BYTES:
+            work = 0
+            yield
+    return values
+
+
+def key_in(value: bytes, path: str) -> Steps[bytes | None]:
+    """Return the key that `raftlog produce --key-field` gives a value, or None if it has none."""
+    try:
+        if len(value) <= WINDOW_BYTES:
+            document = exact_json.loads(value)
+        else:
+            document = yield from _pruned(JsonCursor(value), path)
+        found = field_of(document, path)
+        return None if found is MISSING or found is None else exact_json.text_of(found).encode()
+    except (ValueError, RecursionError):
+        return None
+
+
+def _pruned(cursor: JsonCursor, path: str) -> Steps[dict[str, Any]]:
+    """Parse only those parts of the next value that lie on a path."""
+    fields: dict[str, Any] = {}
+    if cursor.peek() not in CLOSING:
+        yield from cursor.skip()
+        return fields
+    for name in cursor.members():
+        yield from cursor.pause_if_due()
+        if name == path:
+            key = yield from cursor.value()
+            if len(key) > WINDOW_BYTES:
+                raise too_large(f"a key has more than {WINDOW_BYTES >> 10} KiB; use a shorter one")
+            fields[name] = exact_json.loads(key)
+        elif path.startswith(f"{name}."):
+            fields[name] = yield from _pruned(cursor, path.removeprefix(f"{name}."))
+        else:
+            yield from cursor.skip()
+    return fields
