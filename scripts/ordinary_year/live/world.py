@@ -75,6 +75,7 @@ class LiveWorld:
         self, stack: contextlib.ExitStack, directory: Path, *, ports: Sequence[int], seed: int
     ) -> None:
         self.directory = directory
+        self.http_port = ports[-1]
         self.random = Random(seed)
         cluster = Machines(directory, ports=ports[: 3 * NODES], python=sys.executable)
         self.cluster = stack.enter_context(cluster)

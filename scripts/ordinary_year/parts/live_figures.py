@@ -14,6 +14,9 @@ from tests.waiting import WAIT_S, eventually
 
 from ..health import Cause
 from ..live.clicks import DAY_MS, MINUTE_MS, TOPIC
+from ..live.partner import JOB as PARTNER
+from ..live.partner import TOPIC as REFERRALS
+from ..live.partner import Partner
 from ..live.world import JOB_NAMES, LAKE, PAGES, PARTITIONS, ROLE, SLOW, Figure, LiveWorld
 from ..maintenance import UNLOADED, causes_of_stop
 
@@ -21,6 +24,8 @@ LiveEvent: TypeAlias = Callable[[LiveWorld], None]
 
 BAD_VALUES: Final = (b'{"id": -1, "page": "/page/0", "ms": "slow"}', b"<html>Bad Gateway</html>")
 PAGES_STOPPED: Final = Cause("jobs", f"job {PAGES} has stopped")
+SPRING_TOKEN: Final = "the-token-of-the-spring"
+AUTUMN_TOKEN: Final = "the-token-of-the-autumn"
 NEW_PAGES_QUERY: Final = (
     "select page, max(ms) slowest, count(distinct device) devices from clicks group by page"
 )
@@ -190,6 +195,32 @@ def query_changes_in_place(world: LiveWorld) -> None:
         _give_up_set_aside(world, PAGES, world.pages, explaining="lacks")
 
 
+def partner_sends_over_http(world: LiveWorld) -> None:
+    """Its records keep arriving through maintenance. Then its token is withdrawn by mistake."""
+    partner = Partner(world, token=SPRING_TOKEN)
+    traffic = partner.traffic
+    with traffic.flowing():
+        traffic.wait_for(200)
+        partner.allow(SPRING_TOKEN, AUTUMN_TOKEN)
+        traffic.token = AUTUMN_TOKEN
+        world.cluster.run(f"raftlog topics add-partitions {REFERRALS} --to 4")
+        _restart(world, world.random.choice(list(world.cluster.nodes.values())))
+        partner.allow(AUTUMN_TOKEN)
+        world.cluster.run(f"raftlog jobs restart {PARTNER}")
+        traffic.wait_for(200)
+    partner.check_answers()
+
+    refusing = Cause("jobs", f"job {PARTNER}")
+    world.health.set_causes(refusing)
+    with traffic.flowing():
+        partner.allow(SPRING_TOKEN)
+        traffic.wait_for(401)
+        world.expect_finding(refusing)
+        partner.allow(AUTUMN_TOKEN)
+        eventually(lambda: not world.health.diagnose(), "doctor to be quiet")
+    partner.leave()
+
+
 def _kill_active_runner(world: LiveWorld) -> None:
     def have_all_reported() -> bool:
         return all(job.state != "dead" for job in world.admin.list_jobs())
@@ -260,4 +291,5 @@ EVENTS: Final = (
     retention_cuts_windows,
     query_changes,
     query_changes_in_place,
+    partner_sends_over_http,
 )
