@@ -50,6 +50,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "sink": "Copy a topic into Delta Lake, Iceberg or PostgreSQL.",
         "mirror": "Copy topics from another cluster, at the same offsets.",
         "capture": "Copy the rows and changes of PostgreSQL tables into topics.",
+        "http": "Write the bodies of HTTP requests into topics.",
         "jobs": "Keep captures, mirrors, sinks and queries running, and show their state.",
         "offsets": "Show the offsets of partitions: start, end, or at a time.",
         "groups": "List, describe and delete groups, and change their offsets.",
@@ -124,6 +125,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "sink": ("records.sink",),
     "mirror": ("mirror",),
     "capture": ("capture",),
+    "http": ("http",),
     "jobs": (
         "jobs.command",
         "jobs.control",

@@ -48,6 +48,8 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
             listeners: list[OnReport] = []
             if task.name or task.default_name:
                 listeners.append(stack.enter_context(reporting(kind, task, warn=print_warning)))
+            if task.service is not None:
+                stack.enter_context(task.service.answering())
             work = stack.enter_context(task.open())
             is_stopped = signals.enter_context(noting_signals())
             refuse_other_job(kind, task)

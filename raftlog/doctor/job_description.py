@@ -23,6 +23,7 @@ from raftlog.pipeline.order import source_topics
 from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus, with_variable_names
+from raftlog.pipeline.traffic import without_message
 from raftlog.protocol.acls import Operation
 from raftlog.text.display import counted
 
@@ -206,7 +207,11 @@ def _restricted(job: JobStatus, hidden: Collection[str]) -> JobStatus:
     return replace(
         _with_messages(job, lambda _text: WITHHELD),
         links=links,
-        run=replace(job.run, topics=tuple(each for each in job.run.topics if each not in hidden)),
+        run=replace(
+            job.run,
+            topics=tuple(each for each in job.run.topics if each not in hidden),
+            traffic=without_message(job.run.traffic),
+        ),
         differences=(Difference("a target", WITHHELD),) if job.differences else (),
         query=job.query if links == job.links else None,
         problems=tuple(dict.fromkeys(map(_withheld, job.problems))),

@@ -71,6 +71,18 @@ FIGURES: Final[Mapping[str, Figure]] = {
         "The WAL that a capture's slot retained in PostgreSQL when the job last looked.",
         lambda job: job.retained_wal_bytes,
     ),
+    "raftlog_job_instances": Figure(
+        "The instances of an HTTP input that serve.",
+        lambda job: job.run.traffic and job.run.traffic.instance_count,
+    ),
+    "raftlog_job_records_per_second": Figure(
+        "The rate at which all instances of an HTTP input write records.",
+        lambda job: job.run.traffic and job.run.traffic.records_per_s,
+    ),
+    "raftlog_job_refused_requests": Figure(
+        "Requests that the serving instances of an HTTP input have refused since their start.",
+        lambda job: job.run.traffic and sum(job.run.traffic.refusal_counts.values()),
+    ),
     "raftlog_job_report_timestamp_seconds": Figure(
         "When the job last reported.", lambda job: job.reported_ms / 1000 or None
     ),

@@ -3,10 +3,11 @@
 runtime/   what all kinds share; start here
 capture/   captures the rows and changes of PostgreSQL tables into topics
 mirror/    copies topics from another cluster
+http/      writes the bodies of HTTP requests into topics; it has no position
 sink/      copies topics into Delta Lake, Iceberg or PostgreSQL
 query/     SQL that keeps running
 fields/    warns sinks and queries of a field that has stopped arriving
 verify/    compares the tables of a sink with their sources in PostgreSQL
 
-The first three work without Arrow.
+The first four work without Arrow.
 """

@@ -32,6 +32,8 @@ Health
     bad_records.py      decides which bad records are open
     dismissals.py       writes and reads the dismissals of bad records
     waits.py            measures for a report how long records have waited
+    instances.py        combines the reports of instances that all serve
+    traffic.py          the rate and the refusals of an HTTP input
     status.py           writes and reads the last report of a job
     earlier_reports.py  finds the problems in a report without codes
     own_topics.py       the compacted topics that hold reports and gaps

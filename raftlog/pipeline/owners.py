@@ -77,8 +77,8 @@ class Role(NamedTuple):
     """What a topic or a group is.
 
     A group has a `GroupKind`. A topic has the kind of job that writes it (`capture`, `mirror`,
-    `sql`), or is `errors`, `dead-letters`, `retries`, `internal` or `plain`. What a topic `reads`
-    are the tables, topics or queues that its records come from.
+    `sql`, `http`), or is `errors`, `dead-letters`, `retries`, `internal` or `plain`. What a topic
+    `reads` are the tables, topics or queues that its records come from.
     """
 
     kind: str

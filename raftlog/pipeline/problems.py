@@ -68,6 +68,7 @@ class Cause(StrEnum):
     KEYS_SPLIT = "keys-split"
     ROWS_DISCARDED = "rows-discarded"
     TIME_IN_SECONDS = "timestamps-in-seconds"
+    REQUESTS_REFUSED = "requests-refused"
     NOT_COPIED = "not-copied"
     RETENTION_NEAR = "retention-near"
     RETENTION_REACHED = "retention-reached"
@@ -244,6 +245,14 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         Form.WARNING,
         "A producer seems to send timestamps in seconds instead of milliseconds, so the present "
         "windows lack its records.",
+    ),
+    Cause.REQUESTS_REFUSED: _problem(
+        Form.ALERT,
+        "An HTTP input has refused all recent requests for a topic, and senders may drop their "
+        "data. The next accepted request ends this problem.",
+        "requests",
+        "status",
+        "reason",
     ),
     Cause.NOT_COPIED: _warning(Form.ALERT, "A topic, a group or a schema is not copied."),
     Cause.RETENTION_NEAR: _warning(

@@ -22,6 +22,7 @@ from .problems import (
     explains_state,
     form_of,
 )
+from .traffic import Traffic, without_message
 
 JobState: TypeAlias = Literal[
     "running", "differs", "retrying", "stuck", "stopped", "dead", "ended", "paused"
@@ -107,6 +108,8 @@ class Run:
     complete_ms: int | None = None  # It has delivered all that its source had at this time.
     is_repairing: bool = False
     repaired_count: int | None = None  # The result of a repair in this turn.
+    instance: str | None = None  # Set if all instances of the job report. See instances.py.
+    traffic: Traffic | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -202,7 +205,7 @@ def with_failure(job: JobStatus, state: JobState, failure: Problem, *, now_ms: i
         last_error=failure.detail,
         last_error_ms=now_ms,
         problems=(replace(failure, since_ms=failure.since_ms or now_ms), *lasting),
-        run=replace(job.run, paused_ms=None, ended_ms=None, is_watched=False),
+        run=replace(job.run, paused_ms=None, ended_ms=None, is_watched=False, traffic=None),
     )
 
 
@@ -250,6 +253,7 @@ def without_details(job: JobStatus, *, keeps_failure: bool = False) -> JobStatus
     )
     error = kept[0].detail if kept else job.last_error and hidden
     bare = replace(job, last_error=error, problems=(), differences=(), warnings=(), alerts=())
+    bare = replace(bare, run=replace(job.run, traffic=without_message(job.run.traffic)))
     return with_problems(bare, dict.fromkeys([*kept, *others]))
 
 

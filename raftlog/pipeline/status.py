@@ -7,6 +7,8 @@ only if this reader would misunderstand the record. The state `differs` is store
 the field `differs`, because earlier releases skip a record with an unknown state. Likewise,
 `paused` is stored as `ended` with the field `paused`.
 
+If all instances of a job serve, each writes such records, and readers combine the recent ones.
+
 The time of a report is the record's. The broker sets it, so the job's own clock does not matter.
 """
 
@@ -38,6 +40,7 @@ from raftlog.text.passwords import without_passwords
 
 from .dismissals import without_dismissed
 from .earlier_reports import earlier_alerts, earlier_problems
+from .instances import combined
 from .links import Destination, Difference, Link
 from .own_topics import BATCH_BYTES_MAX, ensure_topic, has_topic, records_in
 from .problems import Cause, Form, Problem, differences_in, explains_state, form_of
@@ -50,6 +53,7 @@ KEY: Final = b"status"
 REPORT_INTERVAL_S: Final = 10.0
 DEAD_AFTER_S: Final = 45.0  # A few reports may fail while the leader of the topic changes.
 LAST_RECORDS_MAX: Final = 20  # How far from the end of the topic a status is looked for.
+INSTANCE_RECORDS_MAX: Final = 100  # Enough for the last reports of 50 instances.
 LIMITS: Final = FetchLimits(256 * 1024, 8 * 1024 * 1024)
 LINKS_BYTES_MAX: Final = 500_000  # A report must fit into a record.
 REPORT_BYTES_MAX: Final = BATCH_BYTES_MAX - 1024  # No release decompresses a larger batch.
@@ -134,7 +138,8 @@ def read_statuses(brokers: Brokers, names: Sequence[str]) -> list[JobStatus]:
         offsets = {key: end - 1 for key, end in ends.items() if end}
         for key, fetched in fetch_partitions(brokers, offsets, LIMITS, retry_s=0).items():
             data = b"" if isinstance(fetched, ClientError) else fetched.data
-            if status := _last_in(keys[key], records_in(iterate_batches(data))):
+            status = _last_in(keys[key], records_in(iterate_batches(data)))
+            if status is not None and status.run.instance is None:
                 found[status.name] = _as_of_now(brokers, status)
     return [found.get(name) or read_status(brokers, name) for name in names]
 
@@ -180,7 +185,7 @@ def as_seen_at(status: JobStatus, *, now_ms: int) -> JobStatus:
         status = replace(status, moment_age_s=status.moment_age_s + max(age_s, 0))
     if abs(age_s) <= DEAD_AFTER_S:
         return status
-    status = replace(status, run=replace(status.run, turn=None, is_watched=False))
+    status = replace(status, run=replace(status.run, turn=None, is_watched=False, traffic=None))
     if status.state in LIVE_STATES:
         # A report from the future would otherwise look fresh for as long as the clocks differ.
         silence = Problem(Cause.DEAD if age_s > 0 else Cause.WRONG_CLOCK)
@@ -349,7 +354,16 @@ def _differences(value: Any) -> tuple[Difference, ...]:
 
 def _last_report(brokers: Brokers, name: str) -> JobStatus | None:
     partition = PartitionClient(brokers, TopicPartition(job_topic(name), 0))
-    return _last_in(name, records_in(partition.batches(partition.offsets()[-LAST_RECORDS_MAX:])))
+    offsets = partition.offsets()
+    last = _last_in(name, records_in(partition.batches(offsets[-LAST_RECORDS_MAX:])))
+    if last is None or last.run.instance is None:
+        return last
+    recent = (
+        decode(name, record)
+        for record in records_in(partition.batches(offsets[-INSTANCE_RECORDS_MAX:]))
+        if record.key == KEY and abs(time.time() - record.timestamp_ms / 1000) <= DEAD_AFTER_S
+    )
+    return combined([*filter(None, recent)] or [last])
 
 
 def _last_in(name: str, records: Iterable[Record]) -> JobStatus | None:

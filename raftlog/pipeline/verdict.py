@@ -34,7 +34,7 @@ from .reports import (
 
 RETAINED_WAL_BYTES_MAX: Final = 1 << 30  # The alert CaptureRetainsWal has the same limit.
 # The source of these kinds is outside the cluster, so only the job itself can measure its lag.
-IMPORTING_KINDS: Final = ("capture", "mirror")
+IMPORTING_KINDS: Final = ("capture", "mirror", "http")
 # The problem of each state, unless the report has a more exact one.
 STATE_CAUSES: Final[Mapping[JobState, Cause]] = {
     "dead": Cause.DEAD,

@@ -28,7 +28,7 @@ def check_job(job: Job, jobs: Sequence[Job], given: Given) -> dict[str, Any]:
     try:
         task = task_of(job, given)
         with Brokers(task.session) as brokers:
-            warnings += reporting_problems(brokers, job.name)
+            warnings += reporting_problems(brokers, job.name, has_standby=task.service is None)
         problems += task.check()
     except MissingSource as error:
         others = [each for each in jobs if each is not job]

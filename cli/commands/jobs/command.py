@@ -26,7 +26,15 @@ from ...common_options import Given, given_to
 from ...exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
 from ...terminal.output import print_json, print_pairs, print_table, print_text, print_warning
 from ...terminal.signals import check_interrupted, noting_signals
-from .display import job_document, last_error_of, print_findings, print_jobs, remarks_on, time_span
+from .display import (
+    job_document,
+    last_error_of,
+    print_findings,
+    print_jobs,
+    remarks_on,
+    time_span,
+    traffic_pairs,
+)
 
 if TYPE_CHECKING:
     from raftlog.jobs.runtime.job_file import Job
@@ -114,6 +122,7 @@ def describe(
         "retained_WAL": job.retained_wal_bytes and size_text(job.retained_wal_bytes),
         "age_of_group_offsets": time_span(job.moment_age_s),
         "bad_records": "; ".join(found.bad_records) or "none reported",
+        **traffic_pairs(job),
         "host": job.host,
         "last_report": iso_time(job.reported_ms) if job.reported_ms else None,
         "last_error": last_error_of(job),

@@ -17,6 +17,8 @@ from ...terminal.output import print_table, print_text
 def job_document(job: JobStatus, problems: Iterable[Finding]) -> dict[str, Any]:
     fields = asdict(job)
     del fields["run"]
+    if job.run.traffic is not None:
+        fields["traffic"] = asdict(job.run.traffic)
     return fields | {"cluster": job.run.cluster, "problems": [asdict(each) for each in problems]}
 
 
@@ -48,6 +50,20 @@ def remarks_on(job: JobStatus) -> Iterator[str]:
         yield f"last error: {last_error_of(job)}"
     yield from map(str, job.differences)
     yield from (f"warning: {warning}" for warning in job.warnings)
+
+
+def traffic_pairs(job: JobStatus) -> dict[str, object]:
+    """Return the lines of `jobs describe` that only an HTTP input has."""
+    if (traffic := job.run.traffic) is None:
+        return {}
+    last = traffic.last_refusal
+    counts = (f"{reason}: {count}" for reason, count in traffic.refusal_counts.items())
+    return {
+        "instances": traffic.instance_count,
+        "records_a_second": f"{traffic.records_per_s:.1f}",
+        "refused_requests": ", ".join(counts) or "none",
+        "last_refusal": last and f"{last} (at {iso_time(last.time_ms)})",
+    }
 
 
 def last_error_of(job: JobStatus) -> str | None:

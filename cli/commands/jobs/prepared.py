@@ -28,6 +28,7 @@ COMMON_MODULES: Final = (
 # deltalake starts a thread, and that of pyiceberg.catalog reads credentials.
 MODULES: Final = {
     "capture": ("raftlog_cli.commands.capture", "raftlog.jobs.capture.capture"),
+    "http": ("raftlog_cli.commands.http",),
     "mirror": ("raftlog_cli.commands.mirror", "raftlog.jobs.mirror.mirror"),
     "sink": (
         "raftlog_cli.commands.records.sink",

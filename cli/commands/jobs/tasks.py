@@ -14,6 +14,7 @@ import typer
 from typer.core import TyperOption
 
 from raftlog.client.errors import BadClientFile, ClientError, InvalidArgument
+from raftlog.config.variables import HTTP_SECRET
 from raftlog.errors import RaftlogError
 from raftlog.jobs.runtime.credentials import following_credentials
 from raftlog.jobs.runtime.failures import BAD_CLIENT_FILE
@@ -31,6 +32,7 @@ KINDS: Final = {
     "mirror": "..mirror",
     "capture": "..capture",
     "sql": "..records.sql",
+    "http": "..http",
 }
 # These options of the commands are not allowed as keys.
 NO_KEYS: Final = ("json", "version", "traceback", "yes", "force", "name", "print-set-up")
@@ -78,7 +80,9 @@ def _fingerprint(job: Job, task: Task) -> str:
     }
     sessions = (task.session, (task.source or task).session)
     clusters = [(each.bootstrap_servers, str(each.config)) for each in sessions]
-    return work_id_of(sorted(values.items()), task.query, clusters)
+    uses_variable = job.kind == "http" and "secret-file" not in values
+    secret = os.environ.get(HTTP_SECRET) if uses_variable else None
+    return work_id_of(sorted(values.items()), task.query, clusters, secret)
 
 
 def task_of(job: Job, given: Given) -> Task:
@@ -115,6 +119,8 @@ def task_of(job: Job, given: Given) -> Task:
 
 def _as_job(task: Task, name: str) -> Task:
     """Tell the work its job's name, so that its stops ask for a request, not for an option."""
+    if task.open_with is None:
+        return task
 
     def open_with(decisions: Decisions) -> AbstractContextManager[Work]:
         assert task.open_with is not None

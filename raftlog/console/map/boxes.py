@@ -25,7 +25,7 @@ FOLDED_MIN: Final = 3  # So many topics with the same writers and readers become
 UNCONNECTED_MIN: Final = 10  # The same for topics with neither, which may have nothing in common.
 HIDDEN_KINDS: Final = ("internal", "throwaway", "retries")
 SEVERITIES: Final = {Level.WARNING: 1, Level.PROBLEM: 2}
-ORIGINS: Final = {"capture": "database", "mirror": "cluster"}
+ORIGINS: Final = {"capture": "database", "mirror": "cluster", "http": "senders"}
 
 
 @dataclass(eq=False, repr=False)
@@ -42,6 +42,7 @@ class Box:
     waited_s: float | None = None  # The age of the next record of a group without consumers.
     lag: int | None = None
     rate: float | None = None
+    refusal: str = ""  # The last request that an HTTP input has refused.
     topics: Sequence[str] = ()
     problems: list[Finding] = field(default_factory=list)
     inputs: list[Box] = field(default_factory=list)
@@ -123,11 +124,14 @@ class _Builder:
         box.health = job.health
         if job.state in ("ended", "paused"):
             box.age_s = self._age_s(idle_since_ms(job))
+        if job.kind == "http":
+            self._add_traffic(box, job)
         if job.run.cluster is not None:
             self._connect_to_cluster(box, job.run.cluster, job.run.topics)
             return
         if kind := ORIGINS.get(job.kind):
-            box.rate = self._rate(f"topic {link.target}" for link in job.links)
+            if job.kind != "http":
+                box.rate = self._rate(f"topic {link.target}" for link in job.links)
             source = Box("source", kind, job.name, job.origin or f"source of {job.name}")
             self.boxes.setdefault(f"source {source.label}", source).feed(box)
             return
@@ -141,6 +145,17 @@ class _Builder:
             topics = topics or set(matching(self._survey.topics, destination.topics))
         for topic in topics:
             self._readers[topic].append(box)
+
+    def _add_traffic(self, box: Box, job: JobStatus) -> None:
+        """Use the input's own rate, because its topics may have other writers."""
+        box.lag = None
+        for link in job.links:
+            self._writers[link.target].append(box)
+        if traffic := job.run.traffic:
+            box.rate = traffic.records_per_s
+            if last := traffic.last_refusal:
+                age = duration_text(self._age_s(last.time_ms))
+                box.refusal = f"{last.status} {last.reason}, {age} ago"
 
     def _connect_to_cluster(self, job: Box, cluster: str, topics: Iterable[str]) -> None:
         """Connect a job that is run here for another cluster, such as the mirror of an edge."""
@@ -186,7 +201,7 @@ class _Builder:
         for name in names:
             role = self._survey.topics[name]
             owner = self.boxes.get(f"job {role.job}")
-            writers = (owner,) if owner else tuple(self._writers[name])
+            writers = (owner,) if owner and role.kind != "http" else tuple(self._writers[name])
             alike[role.kind, writers, tuple(self._readers[name])].append(name)
         for (kind, writers, readers), topics in alike.items():
             is_folded = len(topics) >= (FOLDED_MIN if writers or readers else UNCONNECTED_MIN)

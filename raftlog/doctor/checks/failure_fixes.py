@@ -29,6 +29,7 @@ READING: Final = ("read", "describe-configs")
 WRITING: Final = (*READING, "write", "create")
 TARGET_RIGHTS: Final = {
     "sql": WRITING,
+    "http": ("write", "describe-configs", "create"),
     "capture": (*WRITING, "alter-configs"),
     "mirror": (*WRITING, "alter-configs", "alter"),
 }

@@ -7,8 +7,10 @@ texts may quote a record. None has a placeholder: without its values, a command 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from http import HTTPStatus
 from typing import Final
 
+from raftlog.config.variables import HTTP_SECRET
 from raftlog.ids import SQL_ERRORS_SUFFIX
 from raftlog.pipeline.gaps import gaps_topic
 from raftlog.pipeline.links import Link
@@ -86,6 +88,8 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield Fix("raftlog jobs", "shows the job before it: correct that one first")
         case Cause.OPEN_TRANSACTION:
             yield _transaction_fix(job, problem)
+        case Cause.REQUESTS_REFUSED:
+            yield from _refusal_fixes(job, problem)
         case Cause.FIELD_MISSING:
             yield from _field_fixes(job, problem)
         case Cause.SIZE_NEAR if isinstance(size := problem.figures.get("advised_bytes"), int):
@@ -107,6 +111,22 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield Fix(_jobs("check", job.run.file), when)
             if job.kind == "sql" and problem.code is Cause.ERROR:
                 yield _reload_fix(job)
+
+
+def _refusal_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:
+    when = "shows the refusals; correct the sender, or the input's options"
+    if problem.figures.get("status") == HTTPStatus.UNAUTHORIZED:
+        when = (
+            f"shows the refusals; if the secret has changed, add it to the secret file on "
+            f"{job.host}, which is read within seconds (a new {HTTP_SECRET} needs a "
+            f"{'reload' if job.run.file else 'new start'})"
+        )
+    yield Fix(_request(job, "describe"), when)
+    if job.run.file:
+        when = f"on {job.host}, after a change of its section or of jobs.env"
+        yield Fix(_jobs("reload", job.run.file), when)
+    if job.run.turn is not None:
+        yield Fix(_request(job, "restart"), "if no real sender was refused: forgets the refusals")
 
 
 def _stop_fixes(job: JobStatus, problem: Problem) -> Iterator[Fix]:

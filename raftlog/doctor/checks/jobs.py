@@ -116,6 +116,9 @@ def _sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[str, .
             )
         case Cause.SLOT_LARGE:
             return f"the slot of {name} retains {size} of WAL", problem.detail or entry.meaning
+        case Cause.REQUESTS_REFUSED:
+            topic = problem.subject and f" for {problem.subject}"
+            return f"{name} refuses all requests{topic}", _reason(problem), entry.meaning
         case Cause.STANDS_STILL:
             return f"{name} stands still", _reason(problem), entry.meaning
     if is_short:

@@ -54,8 +54,8 @@ def reporting(kind: str, task: Task, *, warn: Callable[[str], None]) -> Iterator
 
 
 def refuse_other_job(kind: str, task: Task) -> None:
-    """Raise InvalidArgument if a named sink's reports would replace those of another job."""
-    if task.name is None or task.destination is None:
+    """Raise InvalidArgument if a named sink or input would replace another job's reports."""
+    if task.name is None or (task.destination is None and task.service is None):
         return
     with Brokers(task.session) as brokers:
         if not has_job_topic(brokers, task.name):

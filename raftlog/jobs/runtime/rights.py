@@ -18,7 +18,7 @@ BITS: Final = {"READ": 1 << 3, "WRITE": 1 << 4, "DELETE": 1 << 6}
 GROUPS_VERSION_MAX: Final = 5  # Later versions give no operations for a group that does not exist.
 
 
-def reporting_problems(brokers: Brokers, name: str) -> list[str]:
+def reporting_problems(brokers: Brokers, name: str, *, has_standby: bool = True) -> list[str]:
     """Return why a job could not report, or could not have a standby."""
     topic = job_topic(name)
     problems = []
@@ -30,7 +30,7 @@ def reporting_problems(brokers: Brokers, name: str) -> list[str]:
         )
         if error is not None:
             problems.append(f"it will have no status: it can't create the topic {topic}: {error}")
-    if not _may_join(brokers, topic):
+    if has_standby and not _may_join(brokers, topic):
         problems.append(f"it can't have a standby: it needs READ on the group {topic}")
     return problems
 

@@ -3,6 +3,7 @@
 The work has its own thread, so that the reports continue if it hangs. An instance whose work has
 ended, or has stopped at a possible loss, stays the active one. So no standby begins it again.
 A paused instance also stays the active one. A restart ends the process, and its parent starts it.
+A job with a `Service` has no standby: each instance is active, and writes its own reports.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from .redaction import Redaction, without_strings
 from .relay import Relay, Sight
 from .renewal import Renewal
 from .retries import Retries
-from .standby import SESSION_S, Election
+from .standby import SESSION_S, Election, NoElection
 from .work import Decisions, Obstacle, PossibleLoss, Stopped, Task, Work
 
 POLL_S: Final = 0.2
@@ -83,7 +84,12 @@ def run_job(
         home = None
     with ExitStack() as stack:
         brokers = stack.enter_context(Brokers(task.session))
-        election = stack.enter_context(closing(Election(brokers, job.name, log)))
+        election: Election | NoElection
+        if task.service is None:
+            election = stack.enter_context(closing(Election(brokers, job.name, log)))
+        else:
+            election = NoElection()
+            stack.enter_context(task.service.answering())
         inbox = stack.enter_context(closing(Inbox(job, task, home)))
         instance = _Instance(job, task, brokers, election, inbox, log)
         instance.crash = crash
@@ -111,7 +117,7 @@ class _Instance:
         job: Job,
         task: Task,
         brokers: Brokers,
-        election: Election,
+        election: Election | NoElection,
         inbox: Inbox,
         log: Callable[[str], None],
     ) -> None:
@@ -126,6 +132,7 @@ class _Instance:
         self._reporter = self._new_reporter()
         self._turn = Observed()
         self._is_active = False
+        self._request_before_work: Request | None = None
 
     def step(self) -> bool:
         """Begin the next turn if that is due, and report. Return False for a restart."""
@@ -138,7 +145,7 @@ class _Instance:
         is_current = self._inbox.is_current  # First, because another thread may read a pause.
         request = self._inbox.newest
         if request is not None and self._ends_turn(request):
-            is_for_turn = request.turn == self._turn.id
+            is_for_turn = self._is_for_turn(request)
             self._stop_on(request)
             if is_for_turn and request.action == "restart":
                 return False
@@ -171,7 +178,14 @@ class _Instance:
         is_paused = isinstance(self._turn, Paused)
         if request.action == "pause":
             return not is_paused
-        return is_paused or request.turn == self._turn.id
+        return is_paused or self._is_for_turn(request)
+
+    def _is_for_turn(self, request: Request) -> bool:
+        """A request names one turn, but a restart also applies to the other serving instances."""
+        is_serving = self._task.service is not None and isinstance(self._turn, _Worker)
+        if is_serving and request.action == "restart":
+            return request != self._request_before_work
+        return request.turn == self._turn.id
 
     def _stop_on(self, request: Request) -> None:
         turn = self._turn
@@ -206,6 +220,7 @@ class _Instance:
         return self._worker(Decisions(ids, request.repairs))
 
     def _worker(self, decisions: Decisions) -> _Worker:
+        self._request_before_work = self._inbox.newest
         worker = _Worker(self._task, self._log, self.crash, decisions)
         worker.probation_end_s = self.probation_end_s
         self.crash = None
@@ -325,7 +340,7 @@ class Reporter:
         self,
         job: Job,
         brokers: Brokers,
-        election: Election | None,
+        election: Election | NoElection | None,
         log: Callable[[str], None],
         task: Task,
         inbox: Inbox | None = None,
@@ -428,6 +443,7 @@ class Reporter:
         failures = [report.failure] if report.failure else []
         now_ms = int(time.time() * 1000)
         failed_s = worker.health.failed_s
+        service = self._task.service
         status = JobStatus(
             name=self._job.name,
             kind=self._job.kind,
@@ -463,6 +479,8 @@ class Reporter:
                 failing_s=worker.health.failing_s(now_s=time.monotonic()),
                 bad_tables=bad_tables_in(problems[:PROBLEMS_MAX], self._public),
                 dismissals_end=dismissals_end,
+                instance=service and f"{socket.gethostname()} {service.address}",
+                traffic=report.traffic,
             ),
         )
         status = with_problems(status, self._public_problems([*failures, *problems], now_ms))

@@ -41,6 +41,17 @@ REFUSALS: Final = (
 )
 
 
+class NoElection:
+    """Replaces the election for a job whose instances are all active."""
+
+    is_active = True
+    refusal = None
+    error = None
+
+    def poll(self, wait_s: float) -> None:
+        time.sleep(wait_s)
+
+
 class Election:
     """One instance's membership in the group of a job. Call `poll` often, and `close` once."""
 

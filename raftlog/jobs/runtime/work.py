@@ -15,6 +15,7 @@ from raftlog.pipeline.links import Destination as Destination
 from raftlog.pipeline.links import Difference as Difference
 from raftlog.pipeline.links import Link as Link
 from raftlog.pipeline.problems import Cause, Form, Problem, details_in, differences_in
+from raftlog.pipeline.traffic import Traffic
 
 
 class PossibleLoss(ClientError):
@@ -88,6 +89,7 @@ class WorkReport:
     # It has not counted the bad records from these yet, so those of the last status stay open.
     uncounted_sources: tuple[str, ...] = ()
     repaired_count: int | None = None  # Set from the end of a requested repair on.
+    traffic: Traffic | None = None
 
     @property
     def error(self) -> str | None:
@@ -124,6 +126,14 @@ class OtherSource(NamedTuple):
 
     session: Session
     is_read: Callable[[str], bool]  # Takes the name of a topic.
+
+
+class Service(NamedTuple):
+    """What a job has if all its instances work at once, because they answer requests."""
+
+    address: str  # It differs between the instances on one machine.
+    # Lasts as long as the process, so that senders also get an answer while no work runs.
+    answering: Callable[[], AbstractContextManager[object]]
 
 
 def work_id_of(*parts: object) -> str:
@@ -167,6 +177,7 @@ class Task:
     fails_if_different: bool = True
     # Like `open`, for an attempt after a decision. Work that needs no decisions lacks it.
     open_with: Callable[[Decisions], AbstractContextManager[Work]] | None = None
+    service: Service | None = None
 
     @property
     def sessions(self) -> list[Session]:

@@ -1,0 +1,26 @@
+"""The HTTP input: writes the bodies of requests into topics. Start in application.py.
+
+The job
+    input.py        starts and stops accepting, watches the cluster and the secrets, and reports
+    options.py      the options, and the rules that they and the secrets make
+    topics.py       checks and creates the topics
+    tally.py        counts the answers, and decides when refusals are a problem
+
+The server
+    application.py  takes a request from its head to its answer
+    in_flight.py    limits the memory and the time of open requests
+    sending.py      writes the records of one request
+    server.py       runs uvicorn in a thread
+    connections.py  limits connections and headers
+
+Without I/O
+    request.py      a request without its body
+    refusals.py     the error that becomes an answer
+    access.py       tokens, origins and host names
+    signatures.py   the signatures of webhooks
+    bodies.py       turns a body into records, with the next four
+    unpacking.py    decompresses a body, and converts its charset
+    values.py       finds values and keys
+    envelopes.py    the envelope of Confluent's REST Proxy
+    json_cursor.py  walks through large JSON in short steps
+"""

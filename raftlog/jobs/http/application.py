@@ -1,0 +1,206 @@
+"""The ASGI application of an input.
+
+200 means that all records are acknowledged. 4xx means that the request is wrong, and nothing was
+written. All else is 503, also our own exceptions, because senders drop data after other codes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import time
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from raftlog.client.errors import ClientError
+from raftlog.errors import RaftlogError
+from raftlog.jobs.runtime.failures import explained, failure_of
+
+from .in_flight import InFlight, Ticket, not_accepting, unacknowledged
+from .options import Rules
+from .refusals import Refusal, too_large
+from .request import Request, query_of
+from .sending import Places, Sender
+from .tally import OTHER_TOPIC, Tally
+from .unpacking import BODY_BYTES_MAX
+
+Receive: TypeAlias = Callable[[], Awaitable[Mapping[str, Any]]]
+Send: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[None]]
+
+TOPICS_PATH: Final = "/topics/"
+METHODS: Final = ("POST", "PUT", "OPTIONS")
+# The memory of a request and of a record, beyond their content.
+REQUEST_BYTES: Final = 8 * 1024
+RECORD_BYTES: Final = 160
+DISCARD_S_MAX: Final = 2.0
+PLACES_PER_STEP: Final = 1000
+HEADERS_BY_STATUS: Final = {
+    401: (b"www-authenticate", b'Bearer realm="raftlog"'),
+    405: (b"allow", ", ".join(METHODS).encode()),
+    408: (b"connection", b"close"),
+    503: (b"retry-after", b"1"),
+}
+
+
+class Answer(NamedTuple):
+    status: int
+    body: bytes
+    media_type: bytes = b"application/json"
+
+
+class Application:
+    """The job's thread replaces `rules`, `sender` and `is_cut_off` while requests are served."""
+
+    def __init__(self, topics: Collection[str], rules: Rules) -> None:
+        self.rules = rules
+        self.sender: Sender | None = None  # None while the job does not work.
+        self.is_cut_off = False
+        self.tally = Tally()
+        self.in_flight = InFlight()
+        self._topics = frozenset(topics)
+
+    async def __call__(self, scope: Mapping[str, Any], receive: Receive, send: Send) -> None:
+        request = _request_of(scope)
+        headers = self.rules.access.answer_headers(request)
+        ticket = Ticket(self.in_flight)
+        if request.topic and request.method in METHODS:
+            answer = await self._outcome(request, ticket, receive)
+        else:
+            answer = self._other_answer(request, scope["path"])
+
+        if answer.status != 200:
+            if header := HEADERS_BY_STATUS.get(answer.status):
+                headers.append(header)
+            if ticket.is_uploading and "expect" in request.headers:
+                headers.append((b"connection", b"close"))  # The body may or may not follow.
+            elif ticket.is_uploading and request.headers.get("connection", "").lower() == "close":
+                await _discard_body(receive)
+        headers.append((b"content-type", answer.media_type))
+        headers.append((b"content-length", b"%d" % len(answer.body)))
+        await send({"type": "http.response.start", "status": answer.status, "headers": headers})
+        await send({"type": "http.response.body", "body": answer.body})
+
+    def _other_answer(self, request: Request, path: str) -> Answer:
+        """Answer load balancers and scanners. Neither says anything about the input's health."""
+        if path == "/health" and request.method in ("GET", "HEAD"):
+            if self.sender is None:
+                return _refused(not_accepting())
+            if self.is_cut_off:
+                return _refused(Refusal(503, "cluster", "the input can't reach its cluster"))
+            return Answer(200, b'{"status":"ok"}\n')
+        status = 405 if request.topic else 404
+        refusal = Refusal(status, "address", f"send records with POST to {TOPICS_PATH}TOPIC")
+        if request.method in METHODS:  # This may be a sender with a wrong address.
+            self.tally.note_refused(None, refusal, time.time())
+        return _refused(refusal)
+
+    async def _outcome(self, request: Request, ticket: Ticket, receive: Receive) -> Answer:
+        """Return the answer to a sender, and count it."""
+        topic = request.topic if request.topic in self._topics else OTHER_TOPIC
+        try:
+            with ticket:
+                return await self._accept(request, ticket, receive)
+        except Refusal as error:
+            # The traceback would keep the body until the next garbage collection.
+            refusal = error.with_traceback(None)
+            refusal.__context__ = None
+        except Exception as error:
+            is_ours = isinstance(error, ClientError | RaftlogError)
+            # The text of another error may quote the body.
+            known = error if is_ours else ClientError(f"unexpected {type(error).__name__}")
+            self.tally.note_failure(topic, failure_of(explained(known, topic=topic)), time.time())
+            refusal = unacknowledged()
+        self.tally.note_refused(None if refusal.reason == "paused" else topic, refusal, time.time())
+        return _refused(refusal)
+
+    async def _accept(self, request: Request, ticket: Ticket, receive: Receive) -> Answer:
+        access, splitter = self.rules
+        if request.method == "OPTIONS":
+            access.check(request)
+            return Answer(200, b"")
+        if (sender := self.sender) is None:
+            raise not_accepting()
+        access.check(request)
+        if request.topic not in self._topics:
+            message = "this input has no such topic; correct the address, or give it that topic"
+            raise Refusal(404, "topic", message)
+
+        body = await _read_body(request, ticket, receive)
+        now_s = time.time()
+        records = await ticket.run(
+            splitter.records(request, body, now_s=now_s, reserve=ticket.reserve)
+        )
+        del body  # The records have their own copies.
+        ticket.reserve(RECORD_BYTES * len(records))
+
+        places: Places | None = [] if splitter.is_envelope(request) else None
+        if records:
+            await sender.send(request.topic, records, ticket.size_bytes, places)
+            self.tally.note_accepted(request.topic, len(records), now_s)
+        if places is not None:
+            return await _offsets_answer(places)
+        if request.media_type == "application/x-protobuf":  # OTLP's exporters decode the answer.
+            return Answer(200, b"", b"application/x-protobuf")
+        return Answer(200, b'{"records":%d}\n' % len(records))
+
+
+def _request_of(scope: Mapping[str, Any]) -> Request:
+    path = scope["path"]
+    topic = path[len(TOPICS_PATH) :].removesuffix("/") if path.startswith(TOPICS_PATH) else ""
+    headers: dict[str, str] = {}
+    for raw_name, raw_value in scope["headers"]:
+        name = raw_name.decode("latin-1")
+        value = raw_value.decode("latin-1")
+        is_list = name in headers and name != "content-type"
+        headers[name] = f"{headers[name]}, {value}" if is_list else value
+    return Request(scope["method"], topic, headers, query_of(scope["query_string"]))
+
+
+async def _read_body(request: Request, ticket: Ticket, receive: Receive) -> bytes:
+    _check_size(int(request.headers.get("content-length", 0)))
+    ticket.reserve(REQUEST_BYTES)
+    body = io.BytesIO()
+    while ticket.is_uploading:
+        message = await receive()
+        if message["type"] != "http.request":
+            raise Refusal(400, "upload", "the sender has disconnected before the end of the body")
+        ticket.heard_s = time.monotonic()
+        ticket.is_uploading = message["more_body"]
+        _check_size(body.tell() + len(message["body"]))
+        ticket.reserve(body.write(message["body"]))
+    return body.getvalue()
+
+
+def _check_size(size_bytes: int) -> None:
+    if size_bytes > BODY_BYTES_MAX:
+        raise too_large(f"the body has more than {BODY_BYTES_MAX >> 20} MiB; send smaller batches")
+
+
+async def _discard_body(receive: Receive) -> None:
+    """Closing a connection with unread data resets it, and the sender would lose the answer."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(DISCARD_S_MAX):
+            while (await receive()).get("more_body"):
+                pass
+
+
+async def _offsets_answer(places: Places) -> Answer:
+    parts = []
+    for start in range(0, len(places), PLACES_PER_STEP):
+        if start:
+            await asyncio.sleep(0)
+        offsets = [
+            {"partition": partition, "offset": offset, "error_code": None, "error": None}
+            for partition, offset in places[start : start + PLACES_PER_STEP]
+        ]
+        parts.append(msgspec.json.encode(offsets)[1:-1])
+    body = b'{"offsets":[%s],"key_schema_id":null,"value_schema_id":null}\n' % b",".join(parts)
+    return Answer(200, body, b"application/vnd.kafka.v2+json")
+
+
+def _refused(refusal: Refusal) -> Answer:
+    fields = {"error_code": refusal.status, "reason": refusal.reason, "message": str(refusal)}
+    return Answer(refusal.status, msgspec.json.encode(fields) + b"\n")

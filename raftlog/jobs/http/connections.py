@@ -1,0 +1,96 @@
+"""uvicorn's protocol for httptools, with the limits that it lacks."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from typing import Final, cast
+
+import httptools
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+
+CONNECTIONS_MAX: Final = 1000
+HEAD_BYTES_MAX: Final = 64 * 1024
+HEAD_S_MAX: Final = 10.0
+PIPELINED_MAX: Final = 32
+# Longer than any request, and than the minute for which load balancers keep a connection.
+IDLE_S_MAX: Final = 75
+
+
+class Connection(HttpToolsProtocol):
+    """One sender's connection. The server closes it at `deadline_s`."""
+
+    deadline_s = math.inf
+    _heard_s = 0.0
+    _head_bytes = 0  # What has arrived since the last complete head or piece of a body.
+    _is_broken = False
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        if len(self.connections) >= CONNECTIONS_MAX:
+            # Refusing the new connection would let silent ones lock all senders out.
+            others = cast("set[Connection]", self.connections)
+            quietest = min(others, key=lambda each: (each.awaits_answer, each._heard_s))
+            others.discard(quietest)
+            quietest.transport.abort()
+        super().connection_made(transport)
+        self._heard_s = time.monotonic()
+        self.deadline_s = self._heard_s + HEAD_S_MAX
+
+    @property
+    def awaits_answer(self) -> bool:
+        """True if a complete request is open, whose records may be written."""
+        cycle = self.cycle
+        is_open = cycle is not None and not (cycle.more_body or cycle.response_complete)
+        return is_open or bool(self.pipeline)
+
+    def data_received(self, data: bytes) -> None:
+        self._unset_keepalive_if_required()
+        self._heard_s = time.monotonic()
+        self._head_bytes += len(data)
+        while data and not self._is_broken:
+            try:
+                self.parser.feed_data(data)
+                break
+            except httptools.HttpParserUpgrade as upgrade:
+                data = self._without_upgrade() + data[upgrade.args[0] :]
+            except httptools.HttpParserError:
+                self._give_up("The request is not valid HTTP/1.1.")
+        if self._head_bytes > HEAD_BYTES_MAX and not self._is_broken:
+            self._give_up(f"The headers have more than {HEAD_BYTES_MAX} bytes.")
+
+    def _without_upgrade(self) -> bytes:
+        """Begin the request again, and return its head without the header Upgrade.
+
+        Java's HttpClient and `curl --http2` offer HTTP/2 in it, and httptools then skips the body.
+        """
+        lines = [b"%s: %s\r\n" % header for header in self.headers if header[0] != b"upgrade"]
+        if len(lines) == len(self.headers):
+            self._give_up("This server is not a proxy.")
+        start = b"%s %s HTTP/1.1\r\n" % (self.parser.get_method(), self.url)
+        self.parser = httptools.HttpRequestParser(self)
+        return b"".join((start, *lines, b"\r\n"))
+
+    def _give_up(self, message: str) -> None:
+        self._is_broken = True
+        if self.awaits_answer:  # A 400 would look like the answer to that request.
+            self.shutdown()
+        else:
+            self.send_400_response(message)
+
+    def on_headers_complete(self) -> None:
+        self._head_bytes = 0
+        self.deadline_s = self._heard_s + IDLE_S_MAX
+        if len(self.pipeline) >= PIPELINED_MAX:
+            raise httptools.HttpParserError("too many requests wait")
+        if not self.parser.should_upgrade():
+            super().on_headers_complete()
+
+    def on_body(self, body: bytes) -> None:
+        self._head_bytes = 0
+        super().on_body(body)
+
+    def on_message_complete(self) -> None:
+        self.deadline_s = self._heard_s + IDLE_S_MAX
+        if not self.parser.should_upgrade():
+            super().on_message_complete()

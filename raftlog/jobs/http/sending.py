@@ -1,0 +1,61 @@
+"""Writes the records of one request."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final, TypeAlias
+
+from raftlog.codes import Code
+from raftlog.records.producing import ProduceOptions
+from raftlog.records.publishing.publisher import Call, Publisher
+from raftlog.records.publishing.waiting import InLoop
+from raftlog.records.text.lines import Record
+from raftlog.text.spelling import as_option
+
+from .refusals import Refusal
+
+LIMIT_S: Final = 6.25  # A call may end a second late, which is still before its request must.
+# librdkafka and its reports copy the records, and other requests wait for a part.
+PART_RECORDS_MAX: Final = 5000
+PART_BYTES: Final = 2 * 2**20
+
+Places: TypeAlias = list[tuple[int | None, int | None]]  # The partition and offset of each record.
+
+
+class Sender:
+    def __init__(self, publisher: Publisher, topics: Iterable[str]) -> None:
+        self._publisher = publisher
+        self._options = {
+            topic: ProduceOptions(spell=as_option, topic=topic, delivery_timeout_s=LIMIT_S)
+            for topic in topics
+        }
+
+    async def send(
+        self, topic: str, records: Sequence[Record], size_bytes: int, places: Places | None
+    ) -> None:
+        """Return when all records are acknowledged, and fill `places` if it is given.
+
+        Raises Refusal before anything is sent, and ClientError at any time.
+        """
+        call = Call(self._publisher, self._options[topic], InLoop(), LIMIT_S)
+        if misfit := await call.check(records):
+            raise _refusal_of(misfit.error.code, f"record {misfit.position + 1}: {misfit.error}")
+        part_length = min(PART_RECORDS_MAX, 1 + len(records) * PART_BYTES // size_bytes)
+        for start in range(0, len(records), part_length):
+            if start:
+                # With an early deadline, a part would need a producer of its own.
+                call.restart_limit()
+                await call.refresh_topic()
+            delivery = await call.send(records[start : start + part_length])
+            if delivery.errors:
+                raise await call.error_of(delivery)
+            if places is not None:
+                places += zip(delivery.partitions, delivery.offsets, strict=True)
+
+
+def _refusal_of(code: int, problem: str) -> Refusal:
+    if code == Code.MESSAGE_TOO_LARGE:
+        return Refusal(413, "size", f"{problem}; send smaller records, or raise that config")
+    if code == Code.INVALID_RECORD:
+        return Refusal(400, "key", f"{problem}; add ?key=KEY, or start the server with --key")
+    return Refusal(400, "body", problem)

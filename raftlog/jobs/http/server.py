@@ -1,0 +1,98 @@
+"""Runs uvicorn in a thread of its own, so that requests are answered whatever the job waits for."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, cast
+
+import uvicorn
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.errors import ConfigError
+from raftlog.registry.web import listen, server_config
+from raftlog.system.descriptors import raise_limit
+from raftlog.system.loops import new_fast_loop
+
+from .application import Application
+from .connections import CONNECTIONS_MAX, IDLE_S_MAX, Connection
+from .options import HttpOptions
+
+CLOSING_S: Final = 1  # The work has already waited for the requests that it has taken.
+TICKS_PER_S: Final = 10
+
+
+class Server(uvicorn.Server):
+    """Listens from its creation, which raises InvalidArgument, until `close`."""
+
+    def __init__(self, application: Application, options: HttpOptions) -> None:
+        self._application = application
+        self._certificate = options.certificate
+        self._content = check_certificate(self._certificate)
+        self._has_new_certificate = False
+        config = server_config(
+            application,
+            closing_s=CLOSING_S,
+            http=Connection,
+            lifespan="off",
+            proxy_headers=False,
+            timeout_keep_alive=IDLE_S_MAX,
+            ssl_certfile=self._certificate,
+        )
+        config.load()
+        super().__init__(config)
+        raise_limit(8 * CONNECTIONS_MAX)  # A connection counts only after its TLS handshake.
+        try:
+            self._socket = listen(options.host, options.port)
+        except ConfigError as error:
+            raise InvalidArgument(f"{error}; choose another --port or --listen") from None
+        self.url = options.url(self._socket.getsockname()[1])
+        self.thread = threading.Thread(target=self._run, name="http", daemon=True)
+        self.thread.start()
+
+    def _run(self) -> None:
+        with self._socket, asyncio.Runner(loop_factory=new_fast_loop) as runner:
+            runner.run(self.serve([self._socket]))
+
+    async def on_tick(self, counter: int) -> bool:
+        """Enforce all time limits here, which costs less than a timer for each request."""
+        now_s = time.monotonic()
+        self._application.in_flight.end_overdue(now_s)
+        if counter % TICKS_PER_S == 0:
+            for each in list(cast("set[Connection]", self.server_state.connections)):
+                if now_s > each.deadline_s:
+                    each.transport.abort()
+        if self._has_new_certificate:
+            self._has_new_certificate = False
+            assert self.config.ssl is not None
+            with suppress(OSError):  # The file is being replaced again.
+                self.config.ssl.load_cert_chain(str(self._certificate), password="")
+        return await super().on_tick(counter)
+
+    def renew_certificate(self) -> None:
+        """Let new connections use a renewed certificate. Raises InvalidArgument."""
+        if (content := check_certificate(self._certificate)) != self._content:
+            self._content = content
+            self._has_new_certificate = True
+
+    def close(self) -> None:
+        self.should_exit = True
+        self.thread.join(2 * CLOSING_S)
+
+
+def check_certificate(file: Path | None) -> bytes:
+    """Return the content of a usable file. Raises InvalidArgument."""
+    if file is None:
+        return b""
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(file, password="")
+        return file.read_bytes()
+    except OSError as error:  # This includes ssl.SSLError.
+        raise InvalidArgument(
+            f"{file}: {error.strerror or error}; --certificate needs a PEM file with an "
+            "unencrypted key and its certificate"
+        ) from None

@@ -1,0 +1,106 @@
+"""PURE: counts the answers of an input, and decides when its refusals are a problem.
+
+The server's thread notes the answers. The work's thread reads them, from copies of the dicts.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, deque
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.traffic import LastRefusal, Traffic
+
+from .refusals import Refusal
+
+# So many refusals in a row are a problem, once the topic has accepted nothing for this long.
+STREAK_MIN: Final = 3
+UNACCEPTED_S_MIN: Final = 30.0
+STREAK_KEPT_S: Final = 24 * 3600.0  # Webhooks may be hours apart.
+FAILURE_KEPT_S: Final = 30.0
+OUTAGE_ECHO_S: Final = 10.0  # Requests from the time of an outage may fail this much later.
+RATE_WINDOW_S: Final = 10.0
+OTHER_TOPIC: Final = ""  # Stands for all topics that the input does not have.
+
+
+class _Streak(NamedTuple):
+    length: int
+    last: LastRefusal
+
+
+class Tally:
+    """All times are those of the wall clock."""
+
+    def __init__(self) -> None:
+        self.record_count = 0
+        self._refusal_counts: Counter[str] = Counter()
+        self._last_refusal: LastRefusal | None = None
+        self._samples: deque[tuple[float, int]] = deque()
+        self._explained_until_s = -math.inf
+        # These three are by topic.
+        self._accepted_s: dict[str, float] = {}
+        self._streaks: dict[str, _Streak] = {}
+        self._failures: dict[str, tuple[float, Problem]] = {}
+
+    def note_accepted(self, topic: str, record_count: int, now_s: float) -> None:
+        self.record_count += record_count
+        self._accepted_s[topic] = self._accepted_s[OTHER_TOPIC] = now_s
+        if self._streaks or self._failures:
+            self._streaks.pop(topic, None)
+            self._streaks.pop(OTHER_TOPIC, None)
+            self._failures.pop(topic, None)
+
+    def note_refused(self, topic: str | None, refusal: Refusal, now_s: float) -> None:
+        """`topic` is None if the refusal says nothing about the input's health."""
+        last = LastRefusal(int(now_s * 1000), int(refusal.status), refusal.reason, str(refusal))
+        self._refusal_counts[refusal.reason] += 1
+        self._last_refusal = last
+        if topic is not None:
+            streak = self._streaks.get(topic)
+            length = streak.length if streak and self._holds(streak, now_s) else 0
+            self._streaks[topic] = _Streak(length + 1, last)
+
+    def note_failure(self, topic: str, failure: Problem, now_s: float) -> None:
+        self._failures[topic] = now_s, failure
+
+    def note_outage(self, now_s: float) -> None:
+        """The job itself sees why writes fail. It will also see the end, without any request."""
+        self._explained_until_s = now_s + OUTAGE_ECHO_S
+
+    def failure(self, now_s: float) -> Problem | None:
+        failures = self._failures.copy().values()
+        since_s = max(now_s - FAILURE_KEPT_S, self._explained_until_s)
+        return next((each for at_s, each in failures if at_s > since_s), None)
+
+    def problems(self, now_s: float) -> Iterator[Problem]:
+        for topic, streak in self._streaks.copy().items():
+            is_accepting = now_s - self._accepted_s.get(topic, -math.inf) < UNACCEPTED_S_MIN
+            if streak.length >= STREAK_MIN and self._holds(streak, now_s) and not is_accepting:
+                last = streak.last
+                yield Problem(
+                    Cause.REQUESTS_REFUSED,
+                    topic,
+                    f"requests are refused with {last}",
+                    {"requests": streak.length, "status": last.status, "reason": last.reason},
+                )
+
+    def traffic(self, now_s: float) -> Traffic:
+        """Take a sample for the rate, and return the figures."""
+        count = self.record_count
+        samples = self._samples
+        samples.append((now_s, count))
+        while len(samples) > 2 and abs(now_s - samples[0][0]) > RATE_WINDOW_S:
+            samples.popleft()
+        first_s, first_count = samples[0]
+        return Traffic(
+            records_per_s=round((count - first_count) / max(now_s - first_s, 1), 2),
+            refusal_counts=dict(self._refusal_counts),
+            last_refusal=self._last_refusal,
+        )
+
+    def _holds(self, streak: _Streak, now_s: float) -> bool:
+        last_s = streak.last.time_ms / 1000
+        is_explained = streak.last.status == 503 and last_s <= self._explained_until_s
+        return now_s - last_s < STREAK_KEPT_S and not is_explained
