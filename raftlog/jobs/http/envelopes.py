@@ -124,7 +124,8 @@ def _without_blanks(key: bytes) -> bytes:
 
 
 def _from_base64(text: bytes) -> Steps[bytes]:
-    letters = msgspec.json.decode(text, type=str)
+    is_plain = text.startswith(b'"') and b"\\" not in text  # Then a long string needs no copy.
+    letters = memoryview(text)[1:-1] if is_plain else msgspec.json.decode(text, type=str)
     content = io.BytesIO()
     for start in range(0, len(letters), STEP_BYTES):
         if start:

@@ -21,6 +21,8 @@ BLANKS_MAX: Final = 2**20
 VALUE_WORK: Final = 50  # Visiting a value takes as long as parsing this many bytes.
 BLANKS: Final = re.compile(rb"[ \t\r\n]*")
 CHARACTERS: Final = re.compile(rb'(?:[^"\\\x00-\x1f]+|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*')
+# Long arrays of numbers are common, and visiting each number takes 3 µs.
+NUMBERS: Final = re.compile(rb"(?:[ \t\r\n]*-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?,)*")
 CLOSING: Final = {b"[": b"]", b"{": b"}"}
 # It accepts NaN and Infinity, as raftlog's readers do. Numbers are not converted.
 PARSER: Final = json.JSONDecoder(parse_int=len, parse_float=len)
@@ -44,9 +46,11 @@ class JsonCursor:
 
     def peek(self) -> bytes:
         """Skip blanks, and return the next byte. It is empty at the end."""
-        if self._text[self.position : self.position + 1].isspace():
-            if self._advance(BLANKS, BLANKS_MAX) == BLANKS_MAX:
-                raise too_large("the body has a MiB of blanks in a row; leave them out")
+        first = self._text[self.position : self.position + 1]
+        if not first.isspace():
+            return first
+        if self._advance(BLANKS, BLANKS_MAX) == BLANKS_MAX:
+            raise too_large("the body has a MiB of blanks in a row; leave them out")
         return self._text[self.position : self.position + 1]
 
     def take(self, sign: bytes) -> bool:
@@ -76,6 +80,8 @@ class JsonCursor:
             return
         if first in CLOSING:
             for _ in self.members():
+                if first == b"[":
+                    self._advance(NUMBERS, WINDOW_BYTES // 4)
                 yield from self.skip()
             return
         self._expect(b'"')

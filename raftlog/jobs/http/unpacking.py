@@ -79,6 +79,9 @@ def _inflated(body: bytes, window: int) -> Iterator[bytes]:
 
 def in_utf_8(request: Request, body: bytes, reserve: Reserve) -> Steps[bytes]:
     """Convert a body that has another charset or a byte order mark. Raises UnicodeError."""
+    if body.startswith(codecs.BOM_UTF8):
+        reserve(len(body))
+        return body.removeprefix(codecs.BOM_UTF8)
     named = CHARSET.search(request.headers.get("content-type", "").lower())
     charset = named[1] if named else "utf-8"
     if (

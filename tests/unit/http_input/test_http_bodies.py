@@ -1,0 +1,296 @@
+"""Which records the body of a request becomes, and which bodies are refused."""
+
+from __future__ import annotations
+
+import base64
+import codecs
+import gzip
+import json
+import random
+import zlib
+from typing import Any
+
+import pytest
+
+from raftlog.client.errors import InvalidArgument
+from raftlog.jobs.http import json_cursor, values
+from raftlog.jobs.http.bodies import Splitter
+from raftlog.jobs.http.envelopes import BINARY_TYPE, JSON_TYPE
+from raftlog.jobs.http.refusals import Refusal
+from raftlog.jobs.http.request import Request, query_of
+from raftlog.jobs.http.unpacking import BODY_BYTES_MAX
+from raftlog.records.captured.definitions import SNAPSHOT_HEADER
+from raftlog.records.dead_letters.originals import ORIGIN_HEADERS
+from raftlog.records.due_times import NOT_BEFORE
+from raftlog.records.text.lines import Record
+from raftlog.records.waiting_jobs import WAITING_HEADER
+from raftlog.slices import at_once
+from tests.seeds import seeds
+
+JSON = "application/json"
+LINES = "application/x-ndjson"
+FORM = "application/x-www-form-urlencoded"
+LONG_NUMBER = b"123456789012345678901234567890"
+
+
+def request_of(label: str = FORM, query: bytes = b"", **headers: str) -> Request:
+    named = {name.replace("_", "-"): value for name, value in headers.items()}
+    return Request("POST", "clicks", {"content-type": label, **named}, query_of(query))
+
+
+def records(body: bytes, request: Request, **options: Any) -> list[Record]:
+    return at_once(Splitter(**options).records(request, body, now_s=0))
+
+
+def split(body: bytes, *arguments: Any, **headers: str) -> list[bytes | None]:
+    return [record.value for record in records(body, request_of(*arguments, **headers))]
+
+
+def refusal(body: bytes, request: Request, **options: Any) -> str:
+    with pytest.raises(Refusal) as raised:
+        records(body, request, **options)
+    assert "private" not in str(raised.value)
+    return f"{raised.value.status} {raised.value}"
+
+
+def envelope(*items: Any) -> bytes:
+    return json.dumps({"records": items}).encode()
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        (b' {"a": 1.10}\r\n', [b'{"a": 1.10}']),
+        (b'[ {"a":1} , 2 ,"],", null, [3] ]', [b'{"a":1}', b"2", b'"],"', b"null", b"[3]"]),
+        (b"[]", []),
+        (b'{\r\n "a": 1\r\n}\r\n{\r\n "a": 2\r\n}', [b'{\r\n "a": 1\r\n}', b'{\r\n "a": 2\r\n}']),
+        (b'{"a":"}{"}{}', [b'{"a":"}{"}', b"{}"]),
+        (b"[1,2]\n[3]\n", [b"[1,2]", b"[3]"]),
+        (b'[{"a":NaN},-Infinity,1e999]', [b'{"a":NaN}', b"-Infinity", b"1e999"]),
+        (b"[%b,0.%b]" % (LONG_NUMBER, LONG_NUMBER), [LONG_NUMBER, b"0." + LONG_NUMBER]),
+        (rb'["\ud83d"]', [rb'"\ud83d"']),
+        (2 * (codecs.BOM_UTF8 + b"{}\r\n"), [b"{}", b"{}"]),
+    ],
+)
+def test_json_is_split_under_any_label(body: bytes, expected: list[bytes]) -> None:
+    for label in (JSON, FORM, LINES, "text/plain;charset=UTF-8", ""):
+        assert split(body, label) == expected
+        assert split(body, label, b"split=none") == [body]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b'[{"private":1},{"a"',
+        b'{"a":1}\n{"private"',
+        b"{private:1}",
+        b"'{private:1}'",
+        b"[1,]",
+        b"{},{}",
+        b"{} 200",
+        b"1 2",
+        b"[INFO] private\n",
+        b" \n",
+        b"\xff\xfe\x00",
+        b"\n\x00\x12\x03",
+    ],
+)
+def test_other_bodies_are_one_record_unless_they_are_labelled_json(body: bytes) -> None:
+    assert split(body) == [body]
+    for label in (JSON, "Application/CloudEvents+JSON; charset=utf-8"):
+        assert refusal(body, request_of(label)).startswith("400")
+        assert split(body, label, b"split=none") == [body]
+
+
+def test_lines() -> None:
+    body = codecs.BOM_UTF8 + b'{"a":1}\r\n\r\n  no JSON \xff\n[1]'
+    expected = [b'{"a":1}', b"  no JSON \xff", b"[1]"]
+    assert split(body, LINES) == split(body, JSON, b"split=lines") == expected
+    assert split(b"[1,2]\n", JSON, b"split=lines") == [b"[1,2]"]
+    assert "none or lines" in refusal(body, request_of(JSON, b"split=line"))
+
+
+def test_an_empty_body_makes_no_tombstone() -> None:
+    assert refusal(b"", request_of(FORM, b"key=a&split=none")).startswith("400 the body is empty")
+
+
+@pytest.mark.parametrize("charset", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+def test_unicode_is_recognized(charset: str) -> None:
+    for mark in ("", "\N{BOM}"):
+        for label in (FORM, JSON, f"{JSON}; charset=utf-8", f"{JSON}; charset=utf-16"):
+            assert split(f'{mark}["é🍵"]\r\n'.encode(charset), label) == ['"é🍵"'.encode()]
+
+
+def test_another_charset_must_be_named() -> None:
+    body = '{"a":"é"}'.encode("latin-1")  # Windows PowerShell sends this.
+    advised = "application/json; charset=iso-8859-1"
+    for label in (JSON, FORM, f"{JSON}; charset=zlib"):
+        assert advised in refusal(body, request_of(label))
+    for label in (advised, 'text/plain; Charset="Windows-1252"'):
+        assert split(body, label) == ['{"a":"é"}'.encode()]
+
+
+def test_compression() -> None:
+    noise = random.Random(0).randbytes(50_000) + bytes(2**20)
+    for body in (b"tea", noise):
+        packed = {
+            "gzip": gzip.compress(body[:2]) + gzip.compress(b"") + gzip.compress(body[2:]),
+            "X-Gzip": gzip.compress(body),
+            "deflate": zlib.compress(body),
+            "Deflate": zlib.compress(body, wbits=-15),
+        }
+        for name, content in packed.items():
+            assert split(content, content_encoding=name) == [body]
+            for wrong in (content[:-1], content + b"private", b"private"):
+                assert refusal(wrong, request_of(content_encoding=name)).startswith("400")
+    assert refusal(b"x", request_of(content_encoding="zstd")).startswith("415")
+
+
+def test_unpacking_reserves_its_memory_and_stops_at_the_limit() -> None:
+    reserved: list[int] = []
+    body = gzip.compress(bytes(2**20)) * 1000
+    request = request_of(content_encoding="gzip")
+    with pytest.raises(Refusal, match="16 MiB"):
+        at_once(Splitter().records(request, body, now_s=0, reserve=reserved.append))
+    assert sum(reserved) == BODY_BYTES_MAX
+
+
+def test_the_limit_of_nesting() -> None:
+    for opening, closing in ((b"[", b"]"), (b'{"a":', b"}")):
+        assert len(split(opening * 100 + b"1" + closing * 100)) == 1
+        for depth in (101, 5000, 100_000):
+            assert "100 levels" in refusal(opening * depth + b"1" + closing * depth, request_of())
+    assert len(split(b'["%b"]' % (b"[" * 500))) == 1
+
+
+def test_the_limit_of_records(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(values, "RECORDS_MAX", 3)
+    monkeypatch.setattr(values, "SMALL_BYTES", 0)
+    assert len(split(b"[1,2,3]")) == 3
+    for label, body in (
+        (JSON, b"[1,2,3,4]"),
+        (JSON, b"{}" * 4),
+        (LINES, b"a\n" * 4),
+        (JSON_TYPE, envelope(*[{"value": 1}] * 4)),
+        (JSON_TYPE, envelope({"value": 1, "headers": [{"key": "a", "value": ""}] * 4})),
+    ):
+        assert refusal(body, request_of(label)).startswith("413")
+
+
+def test_only_a_large_body_pauses() -> None:
+    def pauses(document: Any) -> int:
+        return len(list(Splitter().records(request_of(), json.dumps(document).encode(), now_s=0)))
+
+    assert pauses([{"page": "x" * 90}] * 100) == 0
+    for document in (["x" * 100] * 5000, {"a": ["x" * 100] * 5000}, {"a": "x" * 500_000}):
+        assert pauses(document) > 20
+
+
+@pytest.mark.parametrize("padding", [0, 40_000])
+def test_the_key_is_a_field(padding: int) -> None:
+    body = b'{"pad":"%b","id":%b,' % (b"private".ljust(padding), LONG_NUMBER)
+    body += rb'"user":{"name":"\u00e9"},"a.b":[0,1.10],"none":null,"nan":NaN}'
+    for field, key in (("id", LONG_NUMBER), ("user.name", "é".encode()), ("a.b.1", b"1.10")):
+        assert records(body, request_of(), key_field=field) == [Record(key, body, [])]
+    for field in ("none", "other", "id.x"):
+        assert "add ?key=" in refusal(body, request_of(), key_field=field)
+        assert records(body, request_of(FORM, b"key=%FFa"), key_field=field)[0].key == b"\xffa"
+
+
+def test_a_key_can_not_multiply_the_size_of_a_request() -> None:
+    assert refusal(b"{}" * 1000, request_of(JSON, b"key=" + b"k" * 20_000)).startswith("413")
+
+
+def test_kept_headers_have_no_token() -> None:
+    request = request_of(user_agent="caf\xc3\xa9", x_uri="/topics/a?token=private&b=1", other="x")
+    (record,) = records(b"x", request, kept_headers=["User-Agent", "X-Uri", "Absent"])
+    assert record.headers == [
+        ("user-agent", "café".encode()),
+        ("x-uri", b"/topics/a?token=hidden&b=1"),
+    ]
+
+
+@pytest.mark.parametrize(
+    "name", ["Authorization", "Cookie", "X-Api-Key", "X-Gitlab-Token", NOT_BEFORE, "a: b"]
+)
+def test_some_headers_can_not_be_kept(name: str) -> None:
+    with pytest.raises(InvalidArgument):
+        Splitter(kept_headers=[name])
+
+
+def test_envelopes() -> None:
+    headers = [{"key": "a", "value": "dGVh"}, {"name": "b", "value": None}]
+    body = envelope(
+        {"key": {"id": 1}, "value": [10**30], "partition": 2, "headers": headers},
+        {"key": "anna", "value": None, "partition": None},
+        {"value": "tea"},
+    )
+    assert records(body, request_of(JSON_TYPE, b"key=k")) == [
+        Record(b'{"id":1}', b"[%d]" % 10**30, [("a", b"tea"), ("b", None)], 2),
+        Record(b'"anna"', None, []),
+        Record(b"k", b'"tea"', []),
+    ]
+    content = bytes(range(256)) * 1000
+    body = envelope({"key": "", "value": base64.b64encode(content).decode()}).replace(b"/", rb"\/")
+    assert records(body, request_of(BINARY_TYPE)) == [Record(b"", content, [])]
+    assert refusal(body, request_of("application/vnd.kafka.avro.v2+json")).startswith("415")
+
+
+def test_wrong_envelopes() -> None:
+    names = (NOT_BEFORE, SNAPSHOT_HEADER, WAITING_HEADER, *ORIGIN_HEADERS, "__value_schema_id", "")
+    items = [
+        "private",
+        {"key": "dGVh"},
+        {"value": "private!"},
+        {"value": {"private": 1}},
+        {"value": "", "private": 1},
+        {"value": "", "headers": {"private": "x"}},
+        *({"value": "", "partition": wrong} for wrong in (-1, True, "1", 10**30)),
+        *({"value": "", "headers": [{"key": name, "value": ""}]} for name in (*names, "a\0")),
+    ]
+    bodies = [b"[]", b"{}", b'{"records":{}}', b'{"records":[],"records":[]}', envelope() * 2]
+    for body in bodies + [envelope({"value": ""}, item) for item in items]:
+        assert refusal(body, request_of(BINARY_TYPE)).startswith("400"), body
+
+
+def random_value(chance: random.Random, depth: int) -> Any:
+    def text() -> str:
+        return "".join(chance.choices('ab"\\[]{},: \né🍵', k=chance.choice((0, 3, 60))))
+
+    kind = chance.randrange(4 if depth else 2)
+    if kind == 0:
+        return chance.choice((None, True, -1.5e-30, 10**30, 0, 7, float("inf")))
+    if kind == 1:
+        return text()
+    items = [random_value(chance, depth - 1) for _ in range(chance.randrange(4))]
+    return items if kind == 2 else {text()[:5]: item for item in items}
+
+
+@pytest.mark.parametrize("seed", seeds(200, short=2, long=4))
+def test_random_bodies(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each value arrives byte for byte. A damaged body is accepted only if it still is JSON."""
+    chance = random.Random(seed)
+    if seed % 2:  # Small bodies take the way of large ones.
+        monkeypatch.setattr(json_cursor, "WINDOW_BYTES", chance.randrange(80, 200))
+        monkeypatch.setattr(values, "SMALL_BYTES", 0)
+    for _ in range(150):
+        layout = {"indent": chance.choice((None, 1)), "ensure_ascii": chance.random() < 0.5}
+        texts = [json.dumps(random_value(chance, 3), **layout) for _ in range(5)]
+        blank = chance.choice(("", " ", "\n", "\r\n\t"))
+        array = "[" + f"{blank},{blank}".join(texts) + f"{blank}]"
+        objects = [f'{{"value":{text}}}' for text in texts]
+        for text, expected in ((array, texts), (blank.join(objects), objects)):
+            body = text.encode(chance.choice(("utf-8", "utf-8-sig", "utf-16")))
+            cut = chance.randrange(len(body))
+            packed = gzip.compress(body[:cut]) + gzip.compress(body[cut:])
+            assert split(packed, content_encoding="gzip") == [each.encode() for each in expected]
+
+        cut = chance.randrange(1, len(array))
+        assert refusal(array[:cut].encode(), request_of(JSON)).startswith("400")
+        damaged = (array[:cut] + chance.choice('"\\,:{}0e-. \n') + array[cut + 1 :]).encode()
+        try:
+            parsed = json.loads(damaged)
+        except ValueError:
+            assert split(damaged) == [damaged]
+        else:
+            assert [json.loads(value) for value in split(damaged, JSON)] == parsed
