@@ -30,7 +30,9 @@ class Reader:
     """Types the lines of a page in their order. Each call names a part of the next line."""
 
     def __init__(self, page: str) -> None:
-        self.lines = [line for line in typed_lines(page) if re.search(r"(^|\| )raftlog ", line)]
+        self.lines = [
+            line for line in typed_lines(page) if re.search(r"(^|\| )(raftlog|curl) ", line)
+        ]
 
     def _next(self, part: str) -> str:
         assert part in self.lines[0]
@@ -38,7 +40,7 @@ class Reader:
 
     def run(self, part: str) -> None:
         line = self._next(part)
-        if " | " in line:
+        if not line.startswith("raftlog "):
             subprocess.run(line, shell=True, check=True, timeout=WAIT_S)
         else:
             run_here(*shlex.split(line, comments=True)[1:])
@@ -51,6 +53,8 @@ class Reader:
             try:
                 if words[1] == "up":
                     assert any(b"bootstrap servers:" in line for line in process.stdout)
+                elif words[1] == "http":
+                    assert any(b"writing to" in line for line in process.stdout)
                 yield
                 assert process.poll() is None
             finally:
@@ -74,19 +78,22 @@ def database_url() -> Iterator[str]:
 
 @pytest.mark.usefixtures("few_partitions")
 def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    first, *_ = free_ports(12)
+    first, *_, http_port = free_ports(13)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", f"127.0.0.1:{first}")
     page, _ = split_readme()
+    page = page.replace("8082", str(http_port))
     page = page.replace("scripts/up", f"raftlog up --base-port {first} --no-console")
     reader = Reader(page.replace("postgresql://cdc@db/shop", database_url))
 
     with reader.running("raftlog up"):
         for part in ("produce", "consume", "topics create", "produce"):
             reader.run(part)
+        with reader.running("raftlog http"):
+            reader.run("curl")
         with reader.running("--into sales"):
-            wait_for("tea", "consume", "sales")
+            wait_for("pot", "consume", "sales")
             reader.run("from sales")
         with reader.running("capture"), reader.running("sink"):
             eventually(lambda: list(Path("lake/items").rglob("*.parquet")), "the copy")
