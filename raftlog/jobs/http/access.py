@@ -98,6 +98,16 @@ class Access:
         )
 
 
+def challenge_for(request: Request) -> tuple[bytes, bytes]:
+    """Return the header of a 401.
+
+    Many programs send their password only after a Basic challenge. A browser would show the visitor
+    a login dialog.
+    """
+    scheme = b"Bearer" if "origin" in request.headers else b"Basic"
+    return b"www-authenticate", scheme + b' realm="raftlog"'
+
+
 def _tokens_in(request: Request) -> Iterator[bytes]:
     if token := request.query.get("token"):
         yield encode_argument(token)

@@ -19,6 +19,7 @@ from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
 from raftlog.jobs.runtime.failures import explained, failure_of
 
+from .access import challenge_for
 from .in_flight import InFlight, Ticket, not_accepting, unacknowledged
 from .options import Rules
 from .refusals import Refusal, too_large
@@ -38,7 +39,6 @@ RECORD_BYTES: Final = 160
 DISCARD_S_MAX: Final = 2.0
 PLACES_PER_STEP: Final = 1000
 HEADERS_BY_STATUS: Final = {
-    401: (b"www-authenticate", b'Bearer realm="raftlog"'),
     405: (b"allow", ", ".join(METHODS).encode()),
     408: (b"connection", b"close"),
     503: (b"retry-after", b"1"),
@@ -74,6 +74,8 @@ class Application:
         if answer.status != 200:
             if header := HEADERS_BY_STATUS.get(answer.status):
                 headers.append(header)
+            if answer.status == 401:
+                headers.append(challenge_for(request))
             if ticket.is_uploading and "expect" in request.headers:
                 headers.append((b"connection", b"close"))  # The body may or may not follow.
             elif ticket.is_uploading and request.headers.get("connection", "").lower() == "close":

@@ -8,7 +8,7 @@ import hmac
 import pytest
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.jobs.http.access import Access
+from raftlog.jobs.http.access import Access, challenge_for
 from raftlog.jobs.http.bodies import Splitter
 from raftlog.jobs.http.refusals import Refusal
 from raftlog.jobs.http.request import Request, query_of
@@ -40,6 +40,11 @@ def test_a_token_has_three_places() -> None:
             access.check(request_of(b"token=pri%FF", authorization=header))
         assert raised.value.status == 401
         assert "pri" not in str(raised.value)
+
+
+def test_only_programs_are_asked_for_a_password() -> None:
+    assert challenge_for(request_of())[1].startswith(b"Basic ")
+    assert challenge_for(request_of(origin=SHOP))[1].startswith(b"Bearer ")
 
 
 def test_a_foreign_page_needs_its_origin_allowed() -> None:
