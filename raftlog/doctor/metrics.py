@@ -22,6 +22,7 @@ from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.pipeline.problems import Cause
 from raftlog.pipeline.reports import JobState, JobStatus
+from raftlog.pipeline.traffic import Traffic
 
 from .diagnosis import jobs_and_diagnosis
 from .findings import Diagnosis
@@ -50,6 +51,10 @@ def _open_bad_records(job: JobStatus) -> int | None:
     return sum(known) if job.kind in ("sink", "sql") and len(known) == len(counts) else None
 
 
+def _of_traffic(value: Callable[[Traffic], float]) -> Callable[[JobStatus], float | None]:
+    return lambda job: None if job.run.traffic is None else value(job.run.traffic)
+
+
 FIGURES: Final[Mapping[str, Figure]] = {
     "raftlog_job_paused": Figure(
         "1 if the job is paused, and otherwise 0.", lambda job: job.state == "paused"
@@ -73,15 +78,15 @@ FIGURES: Final[Mapping[str, Figure]] = {
     ),
     "raftlog_job_instances": Figure(
         "The instances of an HTTP input that serve.",
-        lambda job: job.run.traffic and job.run.traffic.instance_count,
+        _of_traffic(lambda traffic: traffic.instance_count),
     ),
     "raftlog_job_records_per_second": Figure(
         "The rate at which all instances of an HTTP input write records.",
-        lambda job: job.run.traffic and job.run.traffic.records_per_s,
+        _of_traffic(lambda traffic: traffic.records_per_s),
     ),
     "raftlog_job_refused_requests": Figure(
         "Requests that the serving instances of an HTTP input have refused since their start.",
-        lambda job: job.run.traffic and sum(job.run.traffic.refusal_counts.values()),
+        _of_traffic(lambda traffic: sum(traffic.refusal_counts.values())),
     ),
     "raftlog_job_report_timestamp_seconds": Figure(
         "When the job last reported.", lambda job: job.reported_ms / 1000 or None

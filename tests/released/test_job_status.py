@@ -11,6 +11,7 @@ from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus, Request, Run, Wait
 from raftlog.pipeline.requests import request_in
 from raftlog.pipeline.status import KEY, decode
+from raftlog.pipeline.traffic import LastRefusal, Traffic
 from raftlog.protocol.batches import Record
 
 SAMPLES = Path(__file__).with_name("job-status-1")
@@ -84,3 +85,15 @@ def test_a_request_is_read():
         accepted_ids=("a1",),
         repairs=True,
     )
+
+
+def test_the_traffic_of_an_http_input_is_read():
+    job = status_of("0.6", "web")
+    assert (job.kind, job.state, job.run.instance) == ("http", "running", "vm 127.0.0.1:8082")
+    assert job.run.traffic == Traffic(
+        records_per_s=2.5,
+        refusal_counts={"token": 3},
+        last_refusal=LastRefusal(1700000000000, 401, "token", "the token is wrong"),
+    )
+    assert [each.code for each in job.problems] == [Cause.REQUESTS_REFUSED]
+    assert job.alerts == (job.problems[0].detail,)  # Earlier releases see the problem here.

@@ -117,7 +117,10 @@ class Ticket:
 
 
 def unacknowledged() -> Refusal:
-    message = "the cluster has not acknowledged all records; send the request again"
+    message = (
+        "the cluster has not acknowledged all records; send the request again. "
+        "If this lasts, ask `raftlog doctor`, or send smaller batches"
+    )
     return Refusal(503, "cluster", message)
 
 

@@ -210,6 +210,7 @@ ELSEWHERE = {
     **dict.fromkeys(
         ("capture", "jobs snapshot", "jobs verify"), "they need PostgreSQL: tests/postgres"
     ),
+    "http": "serves until it is stopped: tests/http_senders",
     "metrics jobs": "serves until it is stopped: test_watching_jobs.py",
     "sink": "it needs a table: tests/tables",
     "sql": "its fields are the columns of the query: tests/tables",

@@ -15,7 +15,7 @@ from confluent_kafka import Producer
 
 from tests.waiting import WAIT_S, eventually
 
-from .pipeline import AMOUNT, MARK_COUNT, Pipeline, usual_value
+from .pipeline import AMOUNT, MARK_COUNT, TOKEN, Pipeline, usual_value
 
 # --- breaks that stop the data ---
 
@@ -50,6 +50,11 @@ def frozen_capture(pipeline: Pipeline) -> Iterator[None]:
 
 def frozen_mirror(pipeline: Pipeline) -> Iterator[None]:
     with _frozen(pipeline, "uplink"):
+        yield
+
+
+def frozen_input(pipeline: Pipeline) -> Iterator[None]:
+    with _frozen(pipeline, "web"):
         yield
 
 
@@ -89,6 +94,13 @@ def refused_login(pipeline: Pipeline) -> Iterator[None]:
     )
     yield
     pipeline.shop.run("alter role capturer login")
+
+
+def changed_token(pipeline: Pipeline) -> Iterator[None]:
+    pipeline.token_file.write_text("another", encoding="utf-8")
+    pipeline.site.run("jobs restart web")  # Otherwise the old token may still pass.
+    yield
+    pipeline.token_file.write_text(f"another\n{TOKEN}", encoding="utf-8")
 
 
 def locked_table(pipeline: Pipeline) -> Iterator[None]:
@@ -172,7 +184,7 @@ def _deploy(pipeline: Pipeline) -> None:
     for name in ("jobs.toml", "priced", "mail"):
         pipeline.restart(name)
     marks = pipeline.send()
-    steps = ("job shop", "job uplink", "job priced", "group mail")
+    steps = ("job shop", "job uplink", "job web", "job priced", "group mail")
     eventually(
         lambda: all(marks <= pipeline.arrived(step) for step in steps),
         "the new processes to work",

@@ -2,6 +2,7 @@
 
 table orders    -> capture `shop` -> PostgreSQL sink `replica`    jobs of two files
 topic readings  -> mirror `uplink`, through a link, to a centre   a job of a file
+HTTP requests   -> input `web`                                    a job of a file
 topic sales     -> query `priced` -> Delta sink `lake`            plain commands
 topic mails     -> worker `mail`
 """
@@ -16,6 +17,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
+from urllib.request import urlopen
 
 import psutil
 from clusters.postgres_server import PostgresServer
@@ -39,6 +41,7 @@ STEPS: Final[Mapping[str, str | None]] = {
     "job shop": None,
     "job replica": "job shop",
     "job uplink": None,
+    "job web": None,
     "job priced": None,
     "job lake": "job priced",
     "group mail": None,
@@ -46,6 +49,7 @@ STEPS: Final[Mapping[str, str | None]] = {
 TOPICS: Final = ("readings", "sales", "mails")
 MARK_COUNT: Final = 30  # A field counts as missing only after a series of records.
 AMOUNT: Final = 7
+TOKEN: Final = "sesame"
 INTERVAL_S: Final = 1
 SHORT_SESSIONS: Final = {
     "group.share.min.session.timeout.ms": 6000,
@@ -57,6 +61,11 @@ JOBS: Final = """
 capture = "{shop}"
 tables = ["public.orders"]
 prefix = "shop"
+
+[web]
+http = "clicks"
+port = {http_port}
+secret-file = "token"
 
 [uplink]
 mirror = "readings"
@@ -88,11 +97,15 @@ class Pipeline:
         self.sales_value: Callable[[int], str] = usual_value
         self.record_age = timedelta(0)
         self.resting: set[str] = set()  # The steps that were paused or ended on purpose.
+        self.token_file = directory / "token"
+        self.token_file.write_text(TOKEN, encoding="utf-8")
+        self._unsent_clicks: list[str] = []
         self._mailed = directory / "mailed"
         self._first_marks = itertools.count(100, MARK_COUNT)
         self._processes: dict[str, Process] = {}
         self._open_databases(stack, postgres_version)
         self._open_clusters(stack)
+        (self._http_port,) = free_ports(1)
         self._programs = self._declare_programs()
         stack.callback(self._kill_all)
 
@@ -131,6 +144,7 @@ class Pipeline:
             "shop": self.shop.server.url("shop", "capturer"),
             "copies": self.copies.server.url("copies", "copier"),
             "site": servers,
+            "http_port": self._http_port,
             "centre": self.link.address,
             "interval_s": INTERVAL_S,
         }
@@ -210,7 +224,15 @@ class Pipeline:
                 for each in marks
             ]
             self.site.admin.produce(topic, records)
+        self._unsent_clicks += map(usual_value, marks)
         return set(marks)
+
+    def _ship_clicks(self) -> None:
+        """Like a log shipper, keep a batch until it is accepted."""
+        url = f"http://127.0.0.1:{self._http_port}/topics/clicks?token={TOKEN}"
+        if batch := "\n".join(self._unsent_clicks):
+            with suppress(OSError), urlopen(url, batch.encode(), timeout=10):
+                self._unsent_clicks.clear()
 
     def arrived(self, step: str) -> set[int]:
         """Return the marks that are right in the output of a step."""
@@ -222,6 +244,9 @@ class Pipeline:
                 return _right(row for (row,) in self.copies.run("select to_json(o) from orders o"))
             case "job uplink":
                 return _right(_values(self._centre, "readings"))
+            case "job web":
+                self._ship_clicks()
+                return _right(_values(self.site.cluster, "clicks"))
             case "job priced":
                 return _right(_values(self.site.cluster, "priced"))
             case "job lake":

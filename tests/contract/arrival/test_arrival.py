@@ -29,6 +29,7 @@ STOPS: Final = (
     events.frozen_sink,
     events.frozen_capture,
     events.frozen_mirror,
+    events.frozen_input,
     events.file_for_directory,
     events.revoked_right,
     events.refused_login,
@@ -107,7 +108,7 @@ def break_and_mend(rule: Rule, event: Event) -> set[int]:
 
 
 @cases(
-    STOPS,
+    (*STOPS, events.changed_token),  # Only the input knows its refusals, so it can't be muted.
     in_ci=(events.killed_query, events.killed_worker, events.revoked_right, events.typo_in_capture),
 )
 def test_a_stopped_step_is_named(event: Event, shared: SharedPipeline) -> None:

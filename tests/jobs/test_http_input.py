@@ -1,0 +1,356 @@
+"""The server of an HTTP input, and the input as a job. All of it runs in this process."""
+
+from __future__ import annotations
+
+import json
+import socket
+import ssl
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from http.client import HTTPResponse
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+from raftlog_cli.commands.jobs.tasks import checked_file, task_of
+from raftlog_cli.common_options import Given
+
+from raftlog import Admin, Record
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.config.variables import HTTP_SECRET, settings_in
+from raftlog.console.map.boxes import boxes_of
+from raftlog.console.map.survey import survey
+from raftlog.jobs.http import connections, in_flight, sending, tally
+from raftlog.jobs.http.input import HttpInput
+from raftlog.jobs.http.options import HttpOptions
+from raftlog.jobs.runtime import runner
+from raftlog.jobs.runtime.job_file import Job
+from raftlog.local.ports import free_ports
+from raftlog.local.security.authority import Authority
+from raftlog.pipeline.problems import Cause
+from raftlog.pipeline.status import read_status
+from raftlog.registry import records
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.jobs.test_own_cluster import codes, in_thread
+from tests.waiting import WAIT_S, eventually
+
+
+@pytest.fixture(autouse=True)
+def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runner, "CHANGE_INTERVAL_S", 0)
+    monkeypatch.setattr(runner, "REPORT_INTERVAL_S", 0.5)
+    monkeypatch.setattr("raftlog.jobs.http.input.LOOK_INTERVAL_S", 0.2)
+    monkeypatch.delenv(HTTP_SECRET, raising=False)
+
+
+@pytest.fixture
+def admin(cluster: Cluster) -> Iterator[Admin]:
+    with Admin(cluster.bootstrap_servers, timeout_s=30) as opened:
+        yield opened
+
+
+class Client:
+    def __init__(self, topic: str) -> None:
+        (self.port,) = free_ports(1)
+        self.topic = topic
+
+    def connect(self) -> socket.socket:
+        return socket.create_connection(("127.0.0.1", self.port), WAIT_S)
+
+    def head(self, size_bytes: int, *headers: str) -> bytes:
+        lines = (f"POST /topics/{self.topic} HTTP/1.1", f"Content-Length: {size_bytes}", *headers)
+        return "\r\n".join((*lines, "", "")).encode()
+
+    def ask(self, request: bytes) -> int:
+        with self.connect() as connection:
+            connection.sendall(request)
+            return status_from(connection)
+
+    def post(self, body: bytes, *headers: str) -> int:
+        return self.ask(self.head(len(body), *headers) + body)
+
+    def health(self) -> int:
+        return self.ask(b"GET /health HTTP/1.1\r\n\r\n")
+
+    def begin_upload(self, size_bytes: int) -> socket.socket:
+        """Return when the server has taken the request."""
+        connection = self.connect()
+        connection.sendall(self.head(size_bytes, "Expect: 100-continue"))
+        assert connection.recv(100).startswith(b"HTTP/1.1 100")
+        return connection
+
+
+def status_from(connection: socket.socket) -> int:
+    with HTTPResponse(connection) as response:
+        response.begin()
+        assert ("retry-after" in response.headers) == (response.status == 503)
+        response.read()
+        return response.status
+
+
+@contextmanager
+def serving(cluster: Cluster, client: Client, **options: Any) -> Iterator[HttpInput]:
+    served = HttpInput(
+        Session(cluster.bootstrap_servers, timeout_s=30),
+        HttpOptions(topics=(client.topic,), port=client.port, **options),
+        warn=print,
+    )
+    with served.answering():
+        served.prepare()
+        with served.accepting():
+            yield served
+
+
+@pytest.fixture(scope="module")
+def client(cluster: Cluster) -> Iterator[Client]:
+    shared = Client("shared")
+    with serving(cluster, shared):
+        yield shared
+
+
+def values(cluster: Cluster, topic: str) -> list[bytes | None]:
+    return [each.value for each in cluster.records(topic)]
+
+
+# --- the server ---
+
+
+def test_an_offer_of_http_2_keeps_the_body(cluster: Cluster, client: Client) -> None:
+    assert client.post(b"java", "Connection: Upgrade, HTTP2-Settings", "Upgrade: h2c") == 200
+    assert values(cluster, "shared").count(b"java") == 1
+
+
+def test_bytes_after_a_written_request_do_not_make_it_a_400(client: Client) -> None:
+    assert client.ask(client.head(2) + b"ab\0\0") == 200
+    assert client.ask(b"\0\0") == 400
+
+
+def test_a_sender_that_closes_still_gets_an_early_refusal(client: Client) -> None:
+    assert client.post(bytes(17 * 2**20), "Connection: close") == 413
+
+
+def test_heads_are_limited(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert client.ask(b"POST / HTTP/1.1\r\nA: ".ljust(connections.HEAD_BYTES_MAX + 1, b"a")) == 400
+    monkeypatch.setattr(connections, "HEAD_S_MAX", 0)
+    with client.connect() as silent:
+        assert silent.recv(1) == b""
+
+
+def test_silent_connections_give_way(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connections, "CONNECTIONS_MAX", 1)
+    with client.begin_upload(9) as silent:
+        assert client.post(b"a") == 200
+        assert silent.recv(1) == b""
+
+
+def test_half_a_body_makes_no_record(
+    cluster: Cluster, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(in_flight, "SILENT_S_MAX", 0.1)
+    assert client.ask(client.head(8) + b"half") == 408
+    assert b"half" not in values(cluster, "shared")
+
+
+def test_a_slow_upload_gives_its_memory_away(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(in_flight, "LARGE_BYTES_MAX", 500_000)
+    client = Client("memory")
+    with serving(cluster, client) as served, client.begin_upload(400_000) as slow:
+        open_requests = served._application.in_flight
+        slow.sendall(bytes(399_999))
+        eventually(lambda: open_requests.size_bytes > 399_999)
+        eventually(lambda: client.post(bytes(200_000)) == 200)
+        assert status_from(slow) == 503
+        assert open_requests.size_bytes == 0
+
+
+def test_a_hanging_write_and_our_own_exception_are_503(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(in_flight, "ANSWER_S_MAX", 0.1)
+    submit = "raftlog.records.publishing.shared_producer.SharedProducers.submit"
+    for effect in (None, ZeroDivisionError):
+        with mock.patch(submit, side_effect=effect):
+            assert client.post(b"a") == 503
+
+
+def test_a_record_near_the_limit_is_written_or_refused(
+    cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a 503, a shipper would send it for ever."""
+    monkeypatch.setattr(sending, "PART_RECORDS_MAX", 1)
+    admin.create_topic("small", configs={"max.message.bytes": "20000"})
+    client = Client("small")
+    with serving(cluster, client):
+        statuses = [client.post(b'[1,"%s"]' % (b"a" * size)) for size in range(19_920, 19_940)]
+    assert set(statuses) == {200, 413}
+    assert len(values(cluster, "small")) == 2 * statuses.count(200)
+
+
+def test_a_stop_answers_the_requests_that_it_has_taken(cluster: Cluster) -> None:
+    client = Client("drained")
+    with ExitStack() as server, ThreadPoolExecutor() as threads:
+        server.enter_context(serving(cluster, client))
+        with client.begin_upload(4) as upload:
+            stop = threads.submit(server.close)
+            eventually(lambda: client.health() == 503)
+            assert client.post(b"late") == 503
+            upload.sendall(b"last")
+            assert status_from(upload) == 200
+        stop.result()
+    assert values(cluster, "drained") == [b"last"]
+
+
+def test_tls_follows_a_renewed_certificate(cluster: Cluster, tmp_path: Path) -> None:
+    authority = Authority.create("test")
+    context = ssl.create_default_context(cadata=authority.certificate)
+    file = tmp_path / "http.pem"
+    client = Client("secure")
+
+    def post_to(name: str) -> int:
+        with context.wrap_socket(client.connect(), server_hostname=name) as connection:
+            connection.sendall(client.head(1) + b"a")
+            return status_from(connection)
+
+    file.write_text(authority.issue("http", ("localhost",)))
+    with serving(cluster, client, certificate=file) as served:
+        assert post_to("localhost") == 200
+        file.write_text(authority.issue("http", ("127.0.0.1",)))
+        with in_thread(lambda is_stopped, log: served.watch(is_stopped, log)):
+            assert eventually(lambda: post_to("127.0.0.1"), ignoring=ssl.SSLError) == 200
+
+
+# --- the job ---
+
+
+@contextmanager
+def running(cluster: Cluster, client: Client, **keys: list[str]) -> Iterator[list[object]]:
+    """Run a job with the name of its topic. The list has an item for each start."""
+    keys |= {"http": [client.topic], "port": [str(client.port)]}
+    job = Job(client.topic, "http", keys, "/jobs.toml")
+    starts: list[object] = []
+
+    def run(is_stopped: Callable[[], bool], log: Callable[[str], None]) -> None:
+        while not is_stopped():
+            task = task_of(job, Given(cluster.bootstrap_servers))
+            starts.append(task)
+            runner.run_job(job, task, is_stopped=is_stopped, log=log)
+
+    with in_thread(run):
+        wait_until_ready(client)
+        yield starts
+
+
+def wait_until_ready(client: Client) -> None:
+    eventually(lambda: client.health() == 200, ignoring=OSError)
+
+
+def test_all_instances_serve_add_up_and_follow_requests(
+    cluster: Cluster, brokers: Brokers, admin: Admin
+) -> None:
+    clients = one, other = Client("web"), Client("web")
+    with running(cluster, one) as starts, running(cluster, other) as other_starts:
+        assert [each.post(body) for each in clients for body in (b"a", b"")] == [200, 400] * 2
+        eventually(
+            lambda: read_status(brokers, "web").run.traffic.refusal_counts == {"body": 2},
+            ignoring=AttributeError,
+        )
+        boxes = boxes_of(survey(brokers, deque(), {}))
+        (box,) = (each for each in boxes if (each.type, each.name) == ("job", "web"))
+        assert (box.health, box.outputs[0].topics) == ("good", ["web"])
+        assert box.refusal.startswith("400 body")
+
+        assert admin.pause_job("web").health == "idle"
+        assert [(each.post(b"b"), each.health()) for each in clients] == [(503, 503)] * 2
+        assert admin.resume_job("web").state == "running"
+        for each in clients:
+            wait_until_ready(each)
+        admin.restart_job("web")
+        eventually(lambda: len(starts) == len(other_starts) == 2)
+        for each in clients:
+            wait_until_ready(each)
+            assert each.post(b"c") == 200
+    assert len(starts) == len(other_starts) == 2
+    assert read_status(brokers, "web").state == "ended"
+    assert sorted(values(cluster, "web")) == [b"a", b"a", b"c", b"c"]
+
+
+def test_the_advice_mends_a_changed_secret_and_a_deleted_topic(
+    cluster: Cluster, brokers: Brokers, admin: Admin, tmp_path: Path
+) -> None:
+    def wait_for(*causes: Cause) -> str:
+        eventually(lambda: codes(brokers, "hooks") == [*causes])
+        return run_here("jobs", "describe", "hooks", "--json")[0]
+
+    file = tmp_path / "tokens"
+    file.write_text("old-sesame\n")
+    client = Client("hooks")
+    login = "Authorization: Bearer new-sesame"
+    with running(cluster, client, **{"secret-file": [str(file)]}):
+        assert {client.post(b"a", login) for _ in range(tally.STREAK_MIN)} == {401}
+        shown = wait_for(Cause.REQUESTS_REFUSED)
+        assert json.loads(shown)["health"] == "problem"
+        assert "add it to the secret file" in shown
+        assert "sesame" not in shown
+        file.write_text("old-sesame\nnew-sesame\n")
+        eventually(lambda: client.post(b"a", login) == 200)
+        wait_for()
+
+        file.write_text("")
+        assert "has no secret" in wait_for(Cause.ERROR)
+        assert (client.post(b"a"), client.post(b"a", login)) == (401, 200)
+        file.write_text("new-sesame")
+
+        admin.delete_topic("hooks")
+        assert "raftlog topics create hooks" in wait_for(Cause.TOPIC_MISSING)
+        assert client.post(b"a", login) == 503
+        admin.create_topic("hooks")
+        assert json.loads(wait_for())["health"] == "good"
+        assert client.post(b"a", login) == 200
+
+
+@pytest.mark.parametrize(
+    ("keys", "advice"),
+    [
+        ('http = "a"\nlisten = "0.0.0.0"', "add --public"),
+        ('http = "a"\nverify = "stripe"', HTTP_SECRET),
+        ('http = "a"\nverify = "paypal"', "one of github"),
+        ('http = "a"\nsecret-file = "none"', "no such file"),
+        ('http = "a"\ncertificate = "jobs.toml"', "needs a PEM file"),
+        ('http = "a,b"', "each topic by itself"),
+        ('http = "_jobs.lake"', "internal topic"),
+    ],
+)
+def test_a_wrong_section(cluster: Cluster, tmp_path: Path, keys: str, advice: str) -> None:
+    file = tmp_path / "jobs.toml"
+    file.write_text(f"[web]\n{keys}")
+    assert advice in run_here("jobs", "check", str(file), status=1)[0]
+
+
+def test_a_reload_notices_a_new_secret_in_the_variable(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "jobs.toml"
+    file.write_text('[web]\nhttp = "a"')
+    given = Given(cluster.bootstrap_servers)
+    before = checked_file(file, given).fingerprints["web"]
+    monkeypatch.setenv(HTTP_SECRET, "sesame")
+    assert checked_file(file, given).fingerprints["web"] != before
+    assert settings_in({HTTP_SECRET: "sesame"}) == {}  # The nodes of `up` inherit it.
+
+
+def test_a_topic_with_a_schema_is_refused(admin: Admin, tmp_path: Path) -> None:
+    file = tmp_path / "jobs.toml"
+    file.write_text('[typed]\nhttp = "typed"')
+    key = records.encode_key(records.Key(records.SCHEMA, "typed-value", 1))
+    admin.create_topic("_schemas", partitions=1)
+    for is_deleted, status, text in ((False, 1, "registered schema"), (True, 0, "typed: ok")):
+        schema = records.StoredSchema("typed-value", 1, 1, deleted=is_deleted)
+        admin.produce("_schemas", [Record(records.encode_value(schema), key=key)])
+        assert text in run_here("jobs", "check", str(file), status=status)[0]

@@ -1,0 +1,76 @@
+"""When the refusals of an input are a problem, and how its instances add up."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from raftlog.jobs.http.in_flight import unacknowledged
+from raftlog.jobs.http.refusals import Refusal
+from raftlog.jobs.http.tally import OTHER_TOPIC, Tally
+from raftlog.pipeline.instances import combined
+from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.reports import JobState, JobStatus, Run
+from raftlog.pipeline.traffic import Traffic
+from raftlog.registry.web import server_config
+
+WRONG = Refusal(401, "token", "the token is wrong")
+
+
+@pytest.mark.parametrize(
+    ("events", "now_s", "broken"),
+    [
+        ("", 60, []),
+        ("-a -a", 60, []),
+        ("-a -a -a", 1, ["a"]),
+        ("-a -a -a", 25 * 3600, []),
+        ("+a -a -a -a", 1, []),
+        ("+a -a -a -a", 60, ["a"]),
+        ("-a -a -a +a", 60, []),
+        ("-a -a -a +b", 60, ["a"]),
+        ("- - -", 60, [OTHER_TOPIC]),
+        ("- - - +b", 60, []),
+    ],
+)
+def test_only_a_series_of_refusals_is_a_problem(events: str, now_s: int, broken: list[str]) -> None:
+    tally = Tally()
+    for event in events.split():
+        if event[0] == "+":
+            tally.note_accepted(event[1:], 1, 0)
+        else:
+            tally.note_refused(event[1:], WRONG, 0)
+    assert [each.subject for each in tally.problems(now_s)] == broken
+
+
+def test_a_quiet_input_is_well_after_an_outage() -> None:
+    tally = Tally()
+    for _ in range(3):
+        tally.note_failure("a", Problem(Cause.UNREACHABLE), 5)
+        tally.note_refused("a", unacknowledged(), 5)
+    assert tally.failure(6)
+    assert list(tally.problems(6))
+    tally.note_outage(4)
+    assert (tally.failure(6), list(tally.problems(6))) == (None, [])
+
+
+def report(host: str, state: JobState = "running", rate: float = 0) -> JobStatus:
+    run = Run(instance=host, traffic=Traffic(records_per_s=rate, refusal_counts={"body": 1}))
+    return JobStatus(name="web", kind="http", state=state, host=host, reported_ms=1, run=run)
+
+
+def test_the_last_reports_of_serving_instances_add_up() -> None:
+    reports = [report("a", rate=9), report("b", rate=2), report("a", rate=3), report("c", "ended")]
+    job = combined(reports)
+    assert job.state == "running"
+    assert job.run.traffic == Traffic(instance_count=2, records_per_s=5, refusal_counts={"body": 2})
+
+
+def test_a_good_instance_does_not_hide_a_bad_one() -> None:
+    refusing = replace(report("b"), problems=(Problem(Cause.REQUESTS_REFUSED),))
+    assert combined([refusing, report("a")]).problems == refusing.problems
+    assert combined([report("b", "retrying"), report("a")]).host == "b"
+
+
+def test_httptools_does_not_change_the_console_or_the_registry() -> None:
+    assert server_config(print, closing_s=1).http == "h11"
