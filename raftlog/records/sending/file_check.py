@@ -16,6 +16,7 @@ from raftlog.admin.queries.configs import BROKER, TOPIC, Resource, describe_conf
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import Code
+from raftlog.protocol import batches
 from raftlog.records.delivery_problems import COMPACTED, SIZE_MAX
 from raftlog.records.text.lines import ANY_PARTITION, Record
 from raftlog.text.spelling import Spelling
@@ -27,6 +28,7 @@ NOTHING_SENT: Final = "nothing was sent"
 REFRESH_EVERY: Final = 1000
 # The header of a batch, and the shortest framing of a record in it.
 OVERHEAD_BYTES_MIN: Final = 61 + 7
+LENGTH_BYTES_MAX: Final = 5
 PARTITIONS: Final = "num.partitions"
 # The settings of a broker that a new topic inherits, and their names here.
 INHERITED: Final = {
@@ -145,6 +147,18 @@ def size_bytes_min(record: Record) -> int:
     for name, value in record.headers:
         size_bytes += len(name) + len(value or b"")
     return size_bytes
+
+
+def is_larger(record: Record, size_bytes_max: int) -> bool:
+    """True if an uncompressed batch with only this record exceeds a size."""
+    spare_bytes = size_bytes_max - size_bytes_min(record)
+    # That estimate lacks a part of the lengths: three for the record, and two for each header.
+    if spare_bytes >= LENGTH_BYTES_MAX * (3 + 2 * len(record.headers)):
+        return False
+    if spare_bytes < 0:
+        return True
+    alone = batches.Record(0, 0, record.key, record.value, tuple(record.headers))
+    return len(batches.encode_batch([alone])) > size_bytes_max
 
 
 def _place_of(record: Record, number: int) -> str:

@@ -11,7 +11,7 @@ from raftlog.client.session import Session
 from raftlog.client.topic_changes import TopicChanges
 from raftlog.codes import Code
 from raftlog.records.delivery_problems import SIZE_MAX
-from raftlog.records.sending.file_check import Limits, limits_in, size_bytes_min
+from raftlog.records.sending.file_check import Limits, is_larger, limits_in
 from raftlog.records.sending.producers import fitted_batch_bytes
 from raftlog.records.text.lines import Record
 from raftlog.system.clocks import monotonic_s
@@ -52,7 +52,8 @@ class Topic(NamedTuple):
             return Refused(
                 Code.INVALID_RECORD, f"topic {self.name} is compacted, so each record needs a key"
             )
-        if not is_compressed and 0 < limits.size_bytes_max < size_bytes_min(record):
+        has_limit = not is_compressed and limits.size_bytes_max > 0
+        if has_limit and is_larger(record, limits.size_bytes_max):
             return Refused(
                 Code.MESSAGE_TOO_LARGE,
                 f"the record is larger than {SIZE_MAX}={limits.size_bytes_max} "
