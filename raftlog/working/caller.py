@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 
 
@@ -40,10 +41,17 @@ class Caller:
         threading.Thread(target=run, name="raftlog-worker", daemon=True).start()
         while not ended.is_set():
             try:
-                await ended.wait()
+                with nullcontext() if self._cancellation is None else _anyio_shield():
+                    await ended.wait()
             except asyncio.CancelledError as cancellation:
                 self._cancellation = cancellation
         if errors:
             raise errors.pop()
         if self._cancellation is not None:
             raise self._cancellation
+
+
+def _anyio_shield() -> AbstractContextManager[object]:
+    """Keep AnyIO from cancelling the task again in each turn of the loop, which takes a core."""
+    scope = getattr(sys.modules.get("anyio"), "CancelScope", None)
+    return nullcontext() if scope is None else scope(shield=True)

@@ -64,16 +64,20 @@ class LoopThread:
 
     def __init__(self) -> None:
         self.loop = new_loop()
-        self._closing = asyncio.Event()
+        self._is_closing = False
         threading.Thread(target=self._run, name="raftlog-async-jobs", daemon=True).start()
 
     def close(self) -> None:
-        self.loop.call_soon_threadsafe(self._closing.set)
+        self.loop.call_soon_threadsafe(self._stop)
+
+    def _stop(self) -> None:
+        self._is_closing = True
+        self.loop.stop()
 
     def _run(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self.loop):
-            closed = self.loop.create_task(self._closing.wait())
-            while not closed.done():
+            # A job may cancel all tasks or stop the loop. Later jobs still need the loop.
+            while not self._is_closing:
                 # These leave the loop if a job's own task raises them. The job gets them too.
                 with suppress(SystemExit, KeyboardInterrupt):
-                    self.loop.run_until_complete(closed)
+                    self.loop.run_forever()

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
+import anyio
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
@@ -74,6 +75,41 @@ def test_each_record_runs_in_the_callers_loop_and_a_copy_of_its_context(cluster,
         assert seen == [(offset, "caller", asyncio.get_running_loop()) for offset in range(3)]
 
     asyncio.run(main())
+
+
+def test_anyio_cancels_a_stopping_worker_only_once(cluster: Cluster) -> None:
+    queue = queue_of(cluster, ["a"])
+    cancellations = []
+
+    async def main() -> None:
+        caller = asyncio.current_task()
+        assert caller is not None
+
+        async def handle(_: object) -> None:
+            scope.cancel()
+            for _ in range(20):
+                await asyncio.sleep(0)
+            cancellations.append(caller.cancelling())
+
+        with anyio.CancelScope() as scope:
+            await raftlog.awork(handler=handle, **queue)
+        assert scope.cancelled_caught
+
+    asyncio.run(main())
+    assert cancellations == [1]
+
+
+def test_the_loop_of_work_outlasts_a_job_that_shuts_it_down(cluster: Cluster) -> None:
+    seen = []
+
+    async def handle(job: raftlog.JobRecord) -> None:
+        seen.append((job.offset, job.attempt))
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+        asyncio.get_running_loop().stop()
+
+    raftlog.work(handler=handle, until_empty=True, **queue_of(cluster, ["a", "b"]))
+    assert seen == [(0, 1), (1, 1)]
 
 
 def test_one_thread_gives_each_record_an_empty_context(cluster: Cluster) -> None:
