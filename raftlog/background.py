@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from math import inf
@@ -81,6 +82,23 @@ async def for_each(
     for result in results:
         if isinstance(result, BaseException):
             raise result
+
+
+def cancel_handler(future: asyncio.Future[Any]) -> None:
+    """Cancel the task of a request, whose coroutine may have other coroutines as arguments.
+
+    A task that has not begun will never await them, and Python would warn of that.
+    """
+    if future.cancel() and isinstance(future, asyncio.Task):
+        _close_arguments(future.get_coro())
+
+
+def _close_arguments(outer: object) -> None:
+    if inspect.iscoroutine(outer) and inspect.getcoroutinestate(outer) == inspect.CORO_CREATED:
+        for inner in inspect.getcoroutinelocals(outer).values():
+            if inspect.iscoroutine(inner):
+                _close_arguments(inner)
+                inner.close()
 
 
 async def cancel_and_wait(tasks: Collection[asyncio.Future[Any]]) -> None:

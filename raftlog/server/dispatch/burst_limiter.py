@@ -17,6 +17,7 @@ from collections import deque
 from functools import partial
 from typing import Final
 
+from raftlog.background import cancel_handler
 from raftlog.network.connection import Dispatcher, RequestContext, Response
 from raftlog.protocol.apis import ApiKey
 
@@ -92,7 +93,7 @@ class BurstLimiter:
         if inspect.isawaitable(result):
             task = asyncio.ensure_future(result)
             task.add_done_callback(partial(_copy_outcome, response))
-            response.add_done_callback(lambda _: task.cancel())
+            response.add_done_callback(lambda _: cancel_handler(task))
         else:
             response.set_result(result)
         context.release_connection()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import types
 import uuid
@@ -11,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from raftlog.background import cancel_handler
 from raftlog.errors import MESSAGE_CHARS_MAX, ApiError, ErrorCode, InvalidRequest, NotController
 from raftlog.network.connection import RequestContext
 from raftlog.protocol import messages
@@ -67,6 +69,23 @@ def dispatch(target: Router, frame: bytes) -> bytes:
     response = asyncio.run(answer())
     assert response is not None
     return b"".join(response)
+
+
+def test_a_request_that_is_cancelled_before_its_start_leaves_no_coroutine() -> None:
+    frame = messages.encode_request(ApiKey.METADATA, 1, 5, "me", {})
+    header = messages.parse_request_header(frame)
+    connection: Any = types.SimpleNamespace()
+    context = RequestContext(connection, *header[:4], "PLAINTEXT")
+    reply = asyncio.sleep(0)
+    target = router({ApiKey.METADATA: lambda *_: reply})
+    response: Any = target.dispatch(context, memoryview(frame)[header.body_offset :])
+
+    async def cancel() -> None:
+        # A quota wraps the response in a further coroutine, as `wait_for` does.
+        cancel_handler(asyncio.create_task(asyncio.wait_for(response, None)))
+
+    asyncio.run(cancel())
+    assert {inspect.getcoroutinestate(each) for each in (reply, response)} == {inspect.CORO_CLOSED}
 
 
 def test_a_burst_of_members_is_handled_in_order_over_several_turns() -> None:
