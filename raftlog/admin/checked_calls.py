@@ -60,7 +60,9 @@ def plain_integer(value: object) -> object:
 
     Any other value stays as it is.
     """
-    if not isinstance(value, int) and hasattr(value, "__index__"):
+    if not hasattr(value, "__index__"):
+        return value
+    if not isinstance(value, int):
         with contextlib.suppress(TypeError):  # An array has this method, too.
             value = operator.index(value)
     if isinstance(value, int) and value.bit_length() > INTEGER_BITS_MAX:

@@ -107,6 +107,11 @@ class Brokers:
         return self._cluster_id
 
     @property
+    def metadata_client(self) -> WireClient | None:
+        """The kept connection for metadata, if there is one. This opens none."""
+        return self._clients.get(None)
+
+    @property
     def timeout_ms(self) -> int:
         """The value for the timeout field of a request."""
         return max(1, int(self.timeout_s * 1000 * SERVER_SHARE))

@@ -191,17 +191,29 @@ class WireClient:
     def is_usable(self) -> bool:
         """Return False if a request has failed, or if the server has closed the connection."""
         with self._turn():
-            if not self._is_broken:
-                try:
-                    # No request is open, so a healthy connection has nothing to read.
-                    self._socket.settimeout(0)
-                    self._socket.recv(1)
-                except (BlockingIOError, ssl.SSLWantReadError):
-                    return True
-                except OSError:
-                    pass
-                self._is_broken = True
+            return self._is_open()
+
+    def is_ready(self) -> bool:
+        """Like `is_usable`, but return False instead of waiting for another thread's request."""
+        if not self._lock.acquire(blocking=False):
             return False
+        try:
+            return self._is_open()
+        finally:
+            self._lock.release()
+
+    def _is_open(self) -> bool:
+        if not self._is_broken:
+            try:
+                # No request is open, so a healthy connection has nothing to read.
+                self._socket.settimeout(0)
+                self._socket.recv(1)
+            except (BlockingIOError, ssl.SSLWantReadError):
+                return True
+            except OSError:
+                pass
+            self._is_broken = True
+        return False
 
     @property
     def own_host(self) -> str:

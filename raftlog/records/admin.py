@@ -265,7 +265,9 @@ class RecordAdmin(Connected):
         except Exception:
             with as_client_errors():  # Its import is too slow for an event loop's usual path.
                 raise
-        end_offsets = {} if call.options.acks == 0 else dict(sorted(sender.end_offsets.items()))
+        end_offsets = {} if call.options.acks == 0 else sender.end_offsets
+        if len(end_offsets) > 1:
+            end_offsets = dict(sorted(end_offsets.items()))
         return Produced(count=sender.acknowledged, end_offsets=end_offsets)
 
     def _produce_alone(

@@ -25,6 +25,7 @@ from benchmarks.client import admin_of
 from benchmarks.cluster import measure_and_print
 from benchmarks.measures import Measure
 from benchmarks.shared import ONE_NODE, pids_of
+from raftlog import Record
 
 TOPIC: Final = "published"
 VALUE: Final = b"x" * 100
@@ -129,11 +130,14 @@ def measure(runs: int, port: int | None, measures: list[Measure]) -> None:
         (node_pid,) = pids_of(cluster)
         settings = {"bootstrap.servers": cluster.bootstrap_servers, "enable.idempotence": True}
         producer = Producer(settings | {"log_level": 0})
+        keyed = Record(VALUE, key=b"key")
         ways = {
             "confluent-kafka in threads": partial(confluent_in_threads, producer),
             "produce": partial(in_threads, partial(admin.produce, TOPIC, [VALUE])),
             "confluent-kafka in tasks": partial(confluent_in_tasks, producer),
             "aproduce": partial(in_tasks, partial(admin.aproduce, TOPIC, [VALUE])),
+            "produce with a key": partial(in_threads, partial(admin.produce, TOPIC, [keyed])),
+            "aproduce with a key": partial(in_tasks, partial(admin.aproduce, TOPIC, [keyed])),
         }
         cases = [
             (run, publishers, rows_of(name, publishers))

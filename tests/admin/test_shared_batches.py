@@ -21,10 +21,10 @@ from raftlog import Admin, InvalidArgument, NotFound, Record, RecordFile, Refuse
 from raftlog.client.topic_changes import TopicChanges
 from raftlog.records.record import JobRecord
 from raftlog.records.sending.partitioners import librdkafka_partition
+from raftlog.records.sending.topics import Topics
+from raftlog.system.clocks import monotonic_s
 from raftlog.testing import Cluster
-from tests.waiting import WAIT_S
-
-NEVER_S = 3 * WAIT_S
+from tests.waiting import WAIT_S, eventually, until
 
 
 @pytest.fixture(scope="module")
@@ -39,11 +39,6 @@ def admin(cluster: Cluster) -> Iterator[Admin]:
     cluster.create_topic("events")
     with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as opened:
         yield opened
-
-
-@pytest.fixture
-def kept_metadata(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.records.publishing.publisher.LAYOUT_KEPT_S", NEVER_S)
 
 
 def together(calls: Iterable[Awaitable[object]]) -> list[Any]:
@@ -99,6 +94,14 @@ def test_a_bad_record_fails_no_other_call(cluster: Cluster, admin: Admin, bad: R
         assert stored[end - 2 : end] == [each.value for each in records]
 
 
+def test_several_bad_records_fail_no_other_call(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("strict", config={"message.timestamp.after.max.ms": "3600000"})
+    records = 3 * [Record("bad", timestamp_ms=2**42), Record("good")]
+    results = together(admin.aproduce("strict", [each]) for each in records)
+    assert [type(each).__name__ for each in results] == 3 * ["Refused", "Produced"]
+    assert values(cluster, "strict") == 3 * [b"good"]
+
+
 def test_batches_fit_the_topic(cluster: Cluster, admin: Admin) -> None:
     admin.produce("events", ["with the default limit"])
     cluster.create_topic("small", config={"max.message.bytes": "4096"})
@@ -140,7 +143,6 @@ def test_a_cancelled_call_leaves_its_neighbour_alone(cluster: Cluster, admin: Ad
     assert values(cluster) == [b"b"]
 
 
-@pytest.mark.usefixtures("kept_metadata")
 def test_changes_by_this_process_are_noticed_at_once(cluster: Cluster, admin: Admin) -> None:
     record = Record("v", key="a")
     admin.produce("events", [record])
@@ -151,7 +153,6 @@ def test_changes_by_this_process_are_noticed_at_once(cluster: Cluster, admin: Ad
         admin.produce("events", [record])
 
 
-@pytest.mark.usefixtures("kept_metadata")
 def test_changes_by_other_processes_cause_no_wrong_result(cluster: Cluster, admin: Admin) -> None:
     admin.produce("events", ["first"])
     with mock.patch.object(TopicChanges, "note"):
@@ -166,7 +167,87 @@ def test_changes_by_other_processes_cause_no_wrong_result(cluster: Cluster, admi
             admin.produce("events", [record])
 
 
-@pytest.mark.usefixtures("kept_metadata")
+@pytest.mark.parametrize(
+    ("record", "partition"),
+    [
+        (Record("v", key="a"), librdkafka_partition(b"a", 8)),
+        (Record("v", topic="original", partition=5), 5),
+    ],
+)
+def test_records_follow_another_process_at_once(
+    cluster: Cluster, admin: Admin, record: Record, partition: int
+) -> None:
+    admin.produce("events", [record])
+    with mock.patch.object(TopicChanges, "note"):
+        admin.add_partitions("events", total=8)
+        assert admin.produce("events", [record]).end_offsets == {partition: 1}
+        admin.delete_topic("events")
+        cluster.create_topic("events")
+        assert asyncio.run(admin.aproduce("events", [record])).end_offsets == {0: 1}
+
+
+def test_a_record_for_a_vanished_partition_is_sent_again(cluster: Cluster, admin: Admin) -> None:
+    admin.add_partitions("events", total=8)
+    # This partitioner gives all records without a key the same partition, which is not 0.
+    assert 0 not in admin.produce("events", ["old"], partitioner="murmur2").end_offsets
+    with mock.patch.object(TopicChanges, "note"):
+        admin.delete_topic("events")
+        cluster.create_topic("events")
+        admin.produce("events", ["new"], partitioner="murmur2", delivery_timeout_s=WAIT_S)
+    assert values(cluster) == [b"new"]
+
+
+def test_metadata_is_kept_while_its_connection_is_open(cluster: Cluster, admin: Admin) -> None:
+    admin.produce("events", ["first"])
+    topics = admin._publisher.topics
+    assert topics.kept("events", monotonic_s() + 60) is not None
+    with cluster.kill(1):
+        eventually(lambda: topics.kept("events", monotonic_s() + 120) is None)
+
+
+@pytest.mark.parametrize(("key", "requests"), [(None, 0), ("a", 1)])
+@mock.patch("raftlog.records.publishing.shared_producer.SLOW_S", WAIT_S)
+def test_only_keys_need_a_shared_request(admin: Admin, key: str | None, requests: int) -> None:
+    together([admin.aproduce("events", ["first"])])
+    with mock.patch.object(Topics, "ask", autospec=True, side_effect=Topics.ask) as ask:
+        results = together(admin.aproduce("events", [Record("v", key=key)]) for _ in range(40))
+    assert sum(each.count for each in results) == 40
+    assert ask.call_count == requests
+
+
+def test_a_refusal_beside_a_stuck_partition_holds_no_call(cluster: Cluster, admin: Admin) -> None:
+    async def publish() -> None:
+        await admin.aproduce("strict", ["first"])
+        await admin.aproduce("events", ["first"])
+        with cluster.fail("Produce", error="NOT_ENOUGH_REPLICAS", topic="events"):
+            stuck = asyncio.create_task(admin.aproduce("events", ["stuck"]))
+            bad = asyncio.create_task(admin.aproduce("strict", [Record("v", timestamp_ms=2**42)]))
+            await asyncio.create_task(admin.aproduce("strict", ["neighbour"]))
+            with pytest.raises(Refused):
+                await bad
+            await admin.aproduce("strict", ["later"])
+        await stuck
+
+    cluster.create_topic("strict", config={"message.timestamp.after.max.ms": "3600000"})
+    asyncio.run(asyncio.wait_for(publish(), WAIT_S))
+    assert values(cluster, "strict") == [b"first", b"neighbour", b"later"]
+    assert values(cluster) == [b"first", b"stuck"]
+
+
+@mock.patch("raftlog.records.publishing.shared_producer.SharedProducer.suits_loop", True)
+def test_a_lone_task_leaves_a_slow_answer_to_the_thread(cluster: Cluster, admin: Admin) -> None:
+    async def publish() -> None:
+        await admin.aproduce("events", ["first"])
+        with cluster.fail("Produce", error="NOT_ENOUGH_REPLICAS") as refusals:
+            call = asyncio.create_task(admin.aproduce("events", ["slow"]))
+            await until(lambda: refusals.hits > 0)
+        await call
+
+    asyncio.run(publish())
+    assert values(cluster) == [b"first", b"slow"]
+
+
+@mock.patch("raftlog.records.sending.topics.CONNECTION_TRUSTED_S", WAIT_S)
 def test_a_call_without_a_limit_notices_an_outage(cluster: Cluster, admin: Admin) -> None:
     with Admin(cluster.bootstrap_servers, timeout_s=0.5) as hasty:
         hasty.produce("events", ["first"], delivery_timeout_s=WAIT_S)
@@ -176,7 +257,7 @@ def test_a_call_without_a_limit_notices_an_outage(cluster: Cluster, admin: Admin
     assert values(cluster) == [b"first", b"next"]
 
 
-@pytest.mark.usefixtures("kept_metadata")
+@mock.patch("raftlog.records.sending.topics.CONNECTION_TRUSTED_S", WAIT_S)
 def test_a_timeout_names_the_outage_and_the_counts(cluster: Cluster, admin: Admin) -> None:
     admin.produce("events", ["first"])
     with cluster.kill(1), pytest.raises(Unreachable, match=r"gave up after 2 s: .*; 1 sent"):

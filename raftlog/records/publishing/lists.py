@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.client.errors import ClientError, Refused
 from raftlog.client.program_warnings import warn_program
 from raftlog.records.kept_schemas import KeptSchemas
+from raftlog.records.record import Record as GivenRecord
 from raftlog.records.sending import expiry
 from raftlog.records.sending.sender import counts_text, note_end, outcome_text
 from raftlog.records.sending.topics import Topic
@@ -64,6 +65,8 @@ class ListSender:
         if self._input_error is not None:
             self._input_error.add_note(self._counts(failed=0))
             raise self._input_error
+        if not self.acknowledged:
+            await call.current_topic()  # No broker has confirmed that the topic still exists.
 
     async def _next_part(self, items: Iterator[object], conversion: Conversion) -> list[Record]:
         call = self._call
@@ -73,8 +76,10 @@ class ListSender:
             for item in islice(items, PART_RECORDS_MAX):
                 if records:
                     await call.waiter.give_way()
-                if source := conversion.unknown_source(item):
-                    await conversion.learn_source(source)
+                if isinstance(item, GivenRecord) and item.topic is not None:
+                    asked_s = monotonic_s()
+                    await conversion.prepare_copy(item)
+                    began_s += monotonic_s() - asked_s
                 records.append(conversion.outgoing(item))
         except Exception as error:
             self._input_error = error
@@ -126,8 +131,8 @@ class ListSender:
         if delivery.errors:
             suffix = f"; {self._counts(failed=len(delivery.errors))}"
             raise await call.error_of(delivery, suffix=suffix)
-        for partition, offset in zip(delivery.partitions, delivery.offsets, strict=True):
-            note_end(self.end_offsets, partition, offset)
+        for index, partition in enumerate(delivery.partitions):
+            note_end(self.end_offsets, partition, delivery.offsets[index])
 
     async def _warn_of_expiry(self, topic: Topic, timestamp_ms: int) -> None:
         if wall_ms() - timestamp_ms < expiry.FRESH_MS:

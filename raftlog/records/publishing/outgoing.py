@@ -31,17 +31,23 @@ class Conversion:
     def all_outgoing(self, items: Iterable[object]) -> Iterator[lines.Record]:
         """Convert the items of a call that may block."""
         for item in items:
-            if source := self.unknown_source(item):
-                run_blocking(self.learn_source(source))
+            if source := self._unknown_source(item):
+                run_blocking(self._learn_source(source))
             yield self.outgoing(item)
 
-    def unknown_source(self, item: object) -> str | None:
-        """Return the topic of a forwarded job, if `outgoing` needs `learn_source` for it first."""
+    async def prepare_copy(self, record: Record) -> None:
+        """Learn the numbers of partitions that place a record which was read from a topic."""
+        self._partition_count = (await self._call.current_topic()).limits.partition_count
+        if source := self._unknown_source(record):
+            await self._learn_source(source)
+
+    def _unknown_source(self, item: object) -> str | None:
+        """Return the topic of a forwarded job, if its number of partitions is still needed."""
         if isinstance(item, JobRecord) and item.key and item.topic not in self._source_counts:
             return item.topic
         return None
 
-    async def learn_source(self, name: str) -> None:
+    async def _learn_source(self, name: str) -> None:
         try:
             self._source_counts[name] = (await self._call.find_topic(name)).limits.partition_count
         except Refused:  # The job is from another cluster, or was read by another user.

@@ -1,8 +1,13 @@
 """Producers whose batches concurrent calls share.
 
 Each producer has a thread, which works in rounds: it passes the waiting deliveries to librdkafka,
-flushes them, and wakes their callers. A lone caller that may block runs its first round itself,
-because the two switches between threads would add a fifth to its CPU time.
+flushes them, and wakes their callers. A lone caller runs its first round itself, because switches
+between threads cost much CPU time. An event loop does so only while rounds take less than SLICE_S,
+and waits no longer than that.
+
+If a broker refuses a shared batch, its deliveries are suspects. They are sent again by a producer
+for suspects, one at a time in each partition. So they wait for no other partition, and no other
+call waits for them.
 
 No record may be sent after its call has timed out. But librdkafka can only drop all records of a
 producer, and sending the others again could write them twice. So deliveries share a producer only
@@ -32,7 +37,7 @@ from raftlog.records.text.lines import Record
 from raftlog.system.clocks import monotonic_s
 from raftlog.system.descriptors import after_fork
 
-from .waiting import Blocking, Waiter, wake_all
+from .waiting import SLICE_S, Blocking, Waiter, wake_all
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message, Producer
@@ -45,9 +50,12 @@ LATENESS_S_MIN: Final = 0.5
 SLOW_S: Final = 0.5  # A caller is woken after this time, to check that the topic still exists.
 REST_S_MAX: Final = 1.0  # Ctrl-C may have kept a caller from notifying the thread.
 CLOSE_S_MAX: Final = 2.0
+LOOP_RECORDS_MAX: Final = 20  # An event loop leaves a longer list to the thread.
+INVALID_DIFFERENT_RECORD: Final = -138  # librdkafka's code if a broker names the bad records.
 # With these errors, a broker refuses a whole batch because of one record, and writes none of it.
 BATCH_CODES: Final = frozenset(
     {
+        INVALID_DIFFERENT_RECORD,
         Code.CORRUPT_MESSAGE,
         Code.INVALID_RECORD,
         Code.INVALID_TIMESTAMP,
@@ -59,6 +67,10 @@ SETTINGS: Final = {
     # After a timeout of its own, librdkafka starts a new epoch, in which a retry is a duplicate.
     "delivery.timeout.ms": 0,
     "linger.ms": 100,  # The flush ends a round's batches, not the time.
+    "sticky.partitioning.linger.ms": 2 * LINGER_MS,  # The default would be twice linger.ms.
+    # Records without keys find added partitions this way. The age is librdkafka's default.
+    "topic.metadata.refresh.interval.ms": 5000,
+    "metadata.max.age.ms": 900_000,
     # The callers hold these records anyway, and one of them must not fill the queue of all.
     "queue.buffering.max.messages": 0,
     "queue.buffering.max.kbytes": 2**31 - 1,
@@ -86,6 +98,7 @@ class Delivery:
         self.topic_error: ClientError | None = None  # Why the topic was not found meanwhile.
         self.is_done = False
         self.is_slow = False
+        self.is_returned = False  # It was not sent, and needs another producer.
         self.is_abandoned = False  # The caller no longer wants the records to be sent.
 
         self.started_s = monotonic_s()
@@ -128,13 +141,23 @@ class Delivery:
         self.has_neighbours = False
         self.must_be_alone = True
 
+    def unanswered_partitions(self) -> set[tuple[str, int | None]]:
+        """Return the partitions that a suspect still needs. Its refusals have named them."""
+        return {(self.topic.name, self.partitions[index]) for index in self.unanswered}
+
+    @property
+    def is_partly_written(self) -> bool:
+        return len(self.errors) + len(self.unanswered) < len(self.records)
+
     @property
     def has_only_refused_batches(self) -> bool:
         return all(error.code() in BATCH_CODES for error in self.errors.values())
 
     @property
-    def may_be_resent(self) -> bool:
-        """True if the failed records were not written, and no later one has overtaken them."""
+    def is_suspect(self) -> bool:
+        """True if the errors may be a neighbour's, and resending keeps the records in order."""
+        if self.problem is not None or not self.has_neighbours:
+            return False
         refused = set()
         for index, partition in enumerate(self.partitions):
             if index in self.errors:
@@ -160,6 +183,7 @@ class SharedProducer:
         self._is_resting = False  # The thread is waiting for a first delivery.
         self._is_lent = False  # A caller is running a round, and the thread must keep resting.
         self._caller_count = 1  # How many callers were active at the end of the last round.
+        self._is_quick = False  # The last round took less than SLICE_S.
         self._used_s = monotonic_s()
         self._wanted_count = 1  # The thread is notified when this many deliveries wait.
         self._earliest_s = math.inf  # The range of the deadlines of all deliveries.
@@ -182,41 +206,57 @@ class SharedProducer:
             known = self._layouts.setdefault(topic.name, topic.layout)
             if known is not topic.layout and known != topic.layout:
                 self.retire()
-            earliest_s = min(self._earliest_s, delivery.deadline_s)
-            latest_s = max(self._latest_s, delivery.deadline_s)
-            lateness_s = max(LATENESS_S_MIN, LATENESS_SHARE * (earliest_s - delivery.started_s))
-            if self.is_retired or latest_s - earliest_s > lateness_s:
+            if self.is_retired:
                 return False
+            earliest_s = latest_s = delivery.deadline_s
+            if not self.is_idle:
+                earliest_s = min(self._earliest_s, earliest_s)
+                latest_s = max(self._latest_s, latest_s)
+                lateness_s = max(LATENESS_S_MIN, LATENESS_SHARE * (earliest_s - delivery.started_s))
+                if latest_s - earliest_s > lateness_s:
+                    return False
             self._earliest_s = earliest_s
             self._latest_s = latest_s
             self._waiting.append(delivery)
             self._used_s = delivery.started_s
             return True
 
-    def begin(self, delivery: Delivery) -> None:
-        """Have an accepted delivery sent, by the thread or by its lone caller."""
+    @property
+    def suits_loop(self) -> bool:
+        """True if an event loop is likely to be the only caller, and to get its answer at once."""
+        return self._is_quick and self._caller_count <= 1
+
+    def begin(self, delivery: Delivery, *, wait_s: float) -> None:
+        """Have an accepted delivery sent: by the thread, or by a lone caller that may wait."""
         is_borrowed = False
         try:
             with self._lock:
                 waiting = self._waiting
                 is_free = self._is_resting and not self._is_lent and not self._sent
                 is_lone = self._caller_count <= 1 and len(waiting) == 1 and waiting[0] is delivery
-                if not (is_free and is_lone and isinstance(delivery.waiter, Blocking)):
+                if not (is_free and is_lone and wait_s):
                     if len(waiting) >= self._wanted_count:
                         self._arrival.notify()
                     return
                 self._is_lent = is_borrowed = True
                 self._sent.append(waiting.popleft())
-            self._send_in_caller(delivery)
+            self._send_in_caller(delivery, wait_s)
         finally:
             if is_borrowed:
                 self._is_lent = False
                 self._take_back(delivery)
 
-    def _send_in_caller(self, delivery: Delivery) -> None:
+    def _flush(self, wait_s: float) -> int:
+        """Send the round's batches, and return the number of records that are still unanswered."""
+        began_s = monotonic_s()
+        count = self._producer.flush(wait_s)
+        self._is_quick = not count and monotonic_s() - began_s < SLICE_S
+        return count
+
+    def _send_in_caller(self, delivery: Delivery, wait_s: float) -> None:
         try:
             self._enqueue(delivery)
-            self._producer.flush(ROUND_S_MAX)
+            self._flush(wait_s)
             delivery.read_reports()
         except BaseException as error:
             self.retire()  # A signal's handler may have interrupted a delivery report.
@@ -275,7 +315,7 @@ class SharedProducer:
             while self._await_deliveries():
                 for delivery in self._next_round():
                     self._enqueue(delivery)
-                if self._producer.flush(ROUND_S_MAX):
+                if self._flush(ROUND_S_MAX):
                     time.sleep(WAIT_S_MIN)  # With gevent, no other greenlet runs during a flush.
                 self._settle()
         except KafkaException as fatal:  # The cluster refuses the producer itself.
@@ -320,21 +360,34 @@ class SharedProducer:
         A bad neighbour then fails all records that a call has for a partition, and they can be
         sent again in their order.
         """
+        if self._waiting and self._waiting[0].must_be_alone:
+            return self._next_suspects()
         sent = self._sent
         first = len(sent)
         size_bytes = 0
         while self._waiting:
             delivery = self._waiting[0]
-            if sent and (delivery.must_be_alone or sent[0].must_be_alone):
-                break
             size_bytes += sum(map(size_bytes_min, delivery.records))
             if len(sent) > first and size_bytes > delivery.topic.batch_bytes_max:
                 break
             sent.append(self._waiting.popleft())
-        if len(sent) > 1:
+        if len(sent) > max(first, 1):
             for delivery in sent:
                 delivery.has_neighbours = True
         return sent[first:]
+
+    def _next_suspects(self) -> list[Delivery]:
+        """Take the suspects that have their partitions to themselves."""
+        busy = {partition for each in self._sent for partition in each.unanswered_partitions()}
+        chosen = []
+        for delivery in self._waiting.copy():
+            partitions = delivery.unanswered_partitions()
+            if busy.isdisjoint(partitions):
+                busy |= partitions
+                chosen.append(delivery)
+                self._sent.append(delivery)
+                self._waiting.remove(delivery)
+        return chosen
 
     def _enqueue(self, delivery: Delivery) -> None:
         if delivery.is_abandoned:
@@ -344,12 +397,13 @@ class SharedProducer:
         topic = delivery.topic.name
         for index in sorted(delivery.unanswered):
             record = delivery.records[index]
+            refused_in = delivery.partitions[index]
             try:
                 produce(
                     topic,
                     record.value,
                     record.key,
-                    record.partition,
+                    record.partition if refused_in is None else refused_in,
                     delivery.callback_for(index),
                     timestamp=record.timestamp_ms,
                     headers=record.headers or None,  # type: ignore[arg-type]
@@ -367,21 +421,18 @@ class SharedProducer:
         """Wake the callers that have their results."""
         for delivery in self._sent:
             delivery.read_reports()
-        answered = [each for each in self._sent if not each.unanswered]
+        done = [each for each in self._sent if not each.unanswered]
         self._sent = [each for each in self._sent if each.unanswered]
-        done = []
-        suspects = []
-        for delivery in answered:
-            if delivery.errors and delivery.has_neighbours and delivery.may_be_resent:
-                delivery.prepare_resending()
-                suspects.append(delivery)
-                continue
-            done.append(delivery)
-            if delivery.errors and not delivery.has_only_refused_batches:
-                self.retire()  # librdkafka remembers some errors, such as a missing right.
+        # librdkafka remembers some errors, such as a missing right. And after any refusal, it sends
+        # nothing until all its requests are answered, which a frozen broker prevents.
+        if any(
+            each.errors and (self._sent or not each.has_only_refused_batches)
+            for each in (*done, *self._sent)
+        ):
+            self.retire()
+            done += self._return_waiting()
 
         with self._lock:
-            self._waiting.extendleft(reversed(suspects))
             self._caller_count = len(done) + len(self._waiting)
             deadlines_s = [each.deadline_s for each in (*self._sent, *self._waiting)]
             self._earliest_s = min(deadlines_s, default=math.inf)
@@ -389,6 +440,15 @@ class SharedProducer:
         _finish(done)
         if self._sent:
             self._wake_slow()
+
+    def _return_waiting(self) -> list[Delivery]:
+        """Remove the deliveries that librdkafka has not got. Their callers submit them again."""
+        with self._lock:
+            returned = list(self._waiting)
+            self._waiting.clear()
+        for delivery in returned:
+            delivery.is_returned = True
+        return returned
 
     def _wake_slow(self) -> None:
         before_s = monotonic_s() - SLOW_S
@@ -418,9 +478,19 @@ class SharedProducers:
         self._producers: list[SharedProducer] = []
         self._lock = threading.Lock()
 
-    def submit(self, delivery: Delivery, options: ProduceOptions) -> None:
+    async def submit(self, delivery: Delivery, options: ProduceOptions) -> None:
         """Begin a delivery. If it must wait, its waiter is woken after SLOW_S and at its end."""
-        self._queue(delivery, options).begin(delivery)
+        delivery.is_done = delivery.is_slow = delivery.is_returned = False
+        producer = self._queue(delivery, options)
+        wait_s = 0.0
+        try:
+            if isinstance(delivery.waiter, Blocking):
+                wait_s = ROUND_S_MAX
+            elif producer.suits_loop and len(delivery.records) <= LOOP_RECORDS_MAX:
+                await delivery.waiter.let_others_join()
+                wait_s = SLICE_S
+        finally:
+            producer.begin(delivery, wait_s=wait_s)
 
     def _queue(self, delivery: Delivery, options: ProduceOptions) -> SharedProducer:
         topic = delivery.topic
@@ -430,6 +500,7 @@ class SharedProducers:
             options.acks,
             options.compression,
             options.partitioner,
+            delivery.must_be_alone,
         )
         with self._lock:
             for producer in self._producers:

@@ -7,7 +7,8 @@ The steps are coroutines that wait only through a `Waiter`. `Blocking` never sus
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Coroutine, Iterable
+import types
+from collections.abc import Callable, Coroutine, Generator, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
@@ -46,6 +47,9 @@ class Blocking:
     async def give_way(self) -> None:
         """Do nothing: the system switches between threads."""
 
+    async def let_others_join(self) -> None:
+        """Do nothing: other threads join while this one waits."""
+
 
 class InLoop:
     """Waits in the running event loop, without a thread. Its methods are those of `Blocking`."""
@@ -80,6 +84,11 @@ class InLoop:
         if monotonic_s() - self._resumed_s > SLICE_S:
             self.loop.call_soon(self.wake)
             await self.wait()
+
+    @types.coroutine
+    def let_others_join(self) -> Generator[None, None, None]:
+        """Let each ready task run once, like `asyncio.sleep(0)`."""
+        yield
 
 
 Waiter: TypeAlias = Blocking | InLoop

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from raftlog.admin.queries.partitions import Choice, choose_partitions
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import Refused
+from raftlog.client.errors import ClientError, Refused
 from raftlog.client.session import Session
 from raftlog.client.topic_changes import TopicChanges
+from raftlog.client.wire import WireClient
 from raftlog.codes import Code
 from raftlog.records.delivery_problems import SIZE_MAX
 from raftlog.records.sending.file_check import Limits, limits_in, size_bytes_min
 from raftlog.records.sending.producers import fitted_batch_bytes
-from raftlog.records.text.lines import Record
+from raftlog.records.text.lines import ANY_PARTITION, Record
 from raftlog.system.clocks import monotonic_s
 
-LAYOUT_KEPT_S: Final = 1.0
+LAYOUT_KEPT_S: Final = 300.0  # Kafka's metadata.max.age.ms.
+CONNECTION_TRUSTED_S: Final = 0.1  # No cluster is replaced in less time.
 # Settings rarely change, and a refusal makes a call read them again.
 LIMITS_KEPT_S: Final = 60.0
 TOPICS_MAX: Final = 10_000
@@ -40,6 +44,18 @@ class Topic(NamedTuple):
     def batch_bytes_max(self) -> int:
         return fitted_batch_bytes(self.limits.size_bytes_max)
 
+    def needs_current_layout(self, records: Sequence[Record]) -> bool:
+        """True if an outdated number of partitions could do harm that no retry repairs.
+
+        A broker accepts a key in the wrong partition. And if a recreated topic has fewer
+        partitions, it refuses only a part of a list, which would then be out of order.
+        """
+        may_be_split = len(records) > 1 and self.limits.partition_count > 1
+        for record in records:
+            if record.partition == ANY_PARTITION and (may_be_split or record.key is not None):
+                return True
+        return False
+
     def refusal(self, record: Record, *, is_compressed: bool) -> Refused | None:
         """Return an error if the topic is certain to refuse the record."""
         limits = self.limits
@@ -61,17 +77,48 @@ class Topic(NamedTuple):
         return None
 
 
+@dataclass
+class _Known:
+    topic: Topic
+    asked_s: float
+    connection: WireClient | None
+    connected_s: float  # When the connection was last seen open.
+
+
 class Topics:
-    """Asks the cluster about topics, and keeps their limits."""
+    """Asks the cluster about topics, and keeps the answers."""
 
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
-        self._known: dict[str, Topic] = {}
+        self._known: dict[str, _Known] = {}
+
+    def kept(self, name: str, now_s: float) -> Topic | None:
+        """Return the last answer, unless there is a reason to doubt it. This never waits."""
+        known = self._known.get(name)
+        if known is None or known.asked_s < max(now_s - LAYOUT_KEPT_S, TopicChanges.latest_s):
+            return None
+        if now_s - known.connected_s > CONNECTION_TRUSTED_S:
+            # After a disconnect, the cluster may be down, or another one may have its address.
+            if known.connection is None or not known.connection.is_ready():
+                return None
+            known.connected_s = now_s
+        return known.topic
 
     def ask(self, name: str) -> Topic:
         """Return a topic with its current layout. Raises NotFound, ClientError."""
-        brokers = self._brokers
         now_s = monotonic_s()
+        try:
+            topic = self._describe(name, now_s)
+        except ClientError:
+            self.forget_limits(name)
+            raise
+        if len(self._known) >= TOPICS_MAX:
+            self._known.clear()
+        self._known[name] = _Known(topic, now_s, self._brokers.metadata_client, now_s)
+        return topic
+
+    def _describe(self, name: str, now_s: float) -> Topic:
+        brokers = self._brokers
         metadata = brokers.retry(lambda: brokers.metadata([name]))
         choose_partitions(metadata, [Choice(name, None)])
         (found,) = metadata.topics
@@ -81,12 +128,9 @@ class Topics:
 
         known = self._known.get(name)
         since_s = max(now_s - LIMITS_KEPT_S, TopicChanges.latest_s)
-        if known is not None and known.layout == layout and known.limits_read_s >= since_s:
-            return known._replace(session=session)
-        if len(self._known) >= TOPICS_MAX:
-            self._known.clear()
-        topic = self._known[name] = Topic(name, session, layout, limits_in(brokers, found), now_s)
-        return topic
+        if known and known.topic.layout == layout and known.topic.limits_read_s >= since_s:
+            return known.topic._replace(session=session)
+        return Topic(name, session, layout, limits_in(brokers, found), now_s)
 
     def forget_limits(self, name: str) -> None:
         self._known.pop(name, None)
