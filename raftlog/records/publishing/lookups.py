@@ -93,7 +93,8 @@ class Lookups:
                 except RuntimeError:  # The system has no more threads.
                     lookup.is_done = True
                     raise
-            await lookup.wait(waiter, deadline_s + GRACE_S)
+            if not lookup.is_done:
+                await lookup.wait(waiter, deadline_s + GRACE_S)
 
             is_recent = lookup.started_s >= since_s
             if lookup.is_answered and is_recent:

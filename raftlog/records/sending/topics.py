@@ -120,17 +120,17 @@ class Topics:
     def _describe(self, name: str, now_s: float) -> Topic:
         brokers = self._brokers
         metadata = brokers.retry(lambda: brokers.metadata([name]))
-        choose_partitions(metadata, [Choice(name, None)])
         (found,) = metadata.topics
         epochs = {each.partition_index: each.leader_epoch for each in found.partitions}
         layout = Layout(found.topic_id, epochs)
-        session = brokers.live_session()
 
         known = self._known.get(name)
-        since_s = max(now_s - LIMITS_KEPT_S, TopicChanges.latest_s)
-        if known and known.topic.layout == layout and known.topic.limits_read_s >= since_s:
-            return known.topic._replace(session=session)
-        return Topic(name, session, layout, limits_in(brokers, found), now_s)
+        if known is not None and known.connection is brokers.metadata_client:
+            since_s = max(now_s - LIMITS_KEPT_S, TopicChanges.latest_s)
+            if known.topic.layout == layout and known.topic.limits_read_s >= since_s:
+                return known.topic
+        choose_partitions(metadata, [Choice(name, None)])
+        return Topic(name, brokers.live_session(), layout, limits_in(brokers, found), now_s)
 
     def forget_limits(self, name: str) -> None:
         self._known.pop(name, None)
