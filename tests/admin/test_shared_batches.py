@@ -234,7 +234,6 @@ def test_a_refusal_beside_a_stuck_partition_holds_no_call(cluster: Cluster, admi
     assert values(cluster) == [b"first", b"stuck"]
 
 
-@mock.patch("raftlog.records.publishing.shared_producer.SharedProducer.suits_loop", True)
 def test_a_lone_task_leaves_a_slow_answer_to_the_thread(cluster: Cluster, admin: Admin) -> None:
     async def publish() -> None:
         await admin.aproduce("events", ["first"])

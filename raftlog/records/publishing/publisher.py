@@ -202,7 +202,7 @@ class Call:
 
     async def _deliver(self, delivery: Delivery) -> None:
         try:
-            await self.publisher.producers.submit(delivery, self.options)
+            self.publisher.producers.submit(delivery, self.options)
             while not (delivery.is_done or delivery.is_slow):
                 await self.waiter.wait()
             if not delivery.is_done:

@@ -1,9 +1,8 @@
 """Producers whose batches concurrent calls share.
 
 Each producer has a thread, which works in rounds: it passes the waiting deliveries to librdkafka,
-flushes them, and wakes their callers. A lone caller runs its first round itself, because switches
-between threads cost much CPU time. An event loop does so only while rounds take less than SLICE_S,
-and waits no longer than that.
+flushes them, and wakes their callers. A lone caller that may block runs its first round itself,
+because the two switches between threads would add a fifth to its CPU time.
 
 If a broker refuses a shared batch, its deliveries are suspects. They are sent again by a producer
 for suspects, one at a time in each partition. So they wait for no other partition, and no other
@@ -37,7 +36,7 @@ from raftlog.records.text.lines import Record
 from raftlog.system.clocks import monotonic_s
 from raftlog.system.descriptors import after_fork
 
-from .waiting import SLICE_S, Blocking, Waiter, wake_all
+from .waiting import Blocking, Waiter, wake_all
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message, Producer
@@ -50,7 +49,6 @@ LATENESS_S_MIN: Final = 0.5
 SLOW_S: Final = 0.5  # A caller is woken after this time, to check that the topic still exists.
 REST_S_MAX: Final = 1.0  # Ctrl-C may have kept a caller from notifying the thread.
 CLOSE_S_MAX: Final = 2.0
-LOOP_RECORDS_MAX: Final = 20  # An event loop leaves a longer list to the thread.
 INVALID_DIFFERENT_RECORD: Final = -138  # librdkafka's code if a broker names the bad records.
 # With these errors, a broker refuses a whole batch because of one record, and writes none of it.
 BATCH_CODES: Final = frozenset(
@@ -183,7 +181,6 @@ class SharedProducer:
         self._is_resting = False  # The thread is waiting for a first delivery.
         self._is_lent = False  # A caller is running a round, and the thread must keep resting.
         self._caller_count = 1  # How many callers were active at the end of the last round.
-        self._is_quick = False  # The last round took less than SLICE_S.
         self._used_s = monotonic_s()
         self._wanted_count = 1  # The thread is notified when this many deliveries wait.
         self._earliest_s = math.inf  # The range of the deadlines of all deliveries.
@@ -221,42 +218,30 @@ class SharedProducer:
             self._used_s = delivery.started_s
             return True
 
-    @property
-    def suits_loop(self) -> bool:
-        """True if an event loop is likely to be the only caller, and to get its answer at once."""
-        return self._is_quick and self._caller_count <= 1
-
-    def begin(self, delivery: Delivery, *, wait_s: float) -> None:
-        """Have an accepted delivery sent: by the thread, or by a lone caller that may wait."""
+    def begin(self, delivery: Delivery) -> None:
+        """Have an accepted delivery sent, by the thread or by its lone caller."""
         is_borrowed = False
         try:
             with self._lock:
                 waiting = self._waiting
                 is_free = self._is_resting and not self._is_lent and not self._sent
                 is_lone = self._caller_count <= 1 and len(waiting) == 1 and waiting[0] is delivery
-                if not (is_free and is_lone and wait_s):
+                if not (is_free and is_lone and isinstance(delivery.waiter, Blocking)):
                     if len(waiting) >= self._wanted_count:
                         self._arrival.notify()
                     return
                 self._is_lent = is_borrowed = True
                 self._sent.append(waiting.popleft())
-            self._send_in_caller(delivery, wait_s)
+            self._send_in_caller(delivery)
         finally:
             if is_borrowed:
                 self._is_lent = False
                 self._take_back(delivery)
 
-    def _flush(self, wait_s: float) -> int:
-        """Send the round's batches, and return the number of records that are still unanswered."""
-        began_s = monotonic_s()
-        count = self._producer.flush(wait_s)
-        self._is_quick = not count and monotonic_s() - began_s < SLICE_S
-        return count
-
-    def _send_in_caller(self, delivery: Delivery, wait_s: float) -> None:
+    def _send_in_caller(self, delivery: Delivery) -> None:
         try:
             self._enqueue(delivery)
-            self._flush(wait_s)
+            self._producer.flush(ROUND_S_MAX)
             delivery.read_reports()
         except BaseException as error:
             self.retire()  # A signal's handler may have interrupted a delivery report.
@@ -315,7 +300,7 @@ class SharedProducer:
             while self._await_deliveries():
                 for delivery in self._next_round():
                     self._enqueue(delivery)
-                if self._flush(ROUND_S_MAX):
+                if self._producer.flush(ROUND_S_MAX):
                     time.sleep(WAIT_S_MIN)  # With gevent, no other greenlet runs during a flush.
                 self._settle()
         except KafkaException as fatal:  # The cluster refuses the producer itself.
@@ -478,19 +463,10 @@ class SharedProducers:
         self._producers: list[SharedProducer] = []
         self._lock = threading.Lock()
 
-    async def submit(self, delivery: Delivery, options: ProduceOptions) -> None:
+    def submit(self, delivery: Delivery, options: ProduceOptions) -> None:
         """Begin a delivery. If it must wait, its waiter is woken after SLOW_S and at its end."""
         delivery.is_done = delivery.is_slow = delivery.is_returned = False
-        producer = self._queue(delivery, options)
-        wait_s = 0.0
-        try:
-            if isinstance(delivery.waiter, Blocking):
-                wait_s = ROUND_S_MAX
-            elif producer.suits_loop and len(delivery.records) <= LOOP_RECORDS_MAX:
-                await delivery.waiter.let_others_join()
-                wait_s = SLICE_S
-        finally:
-            producer.begin(delivery, wait_s=wait_s)
+        self._queue(delivery, options).begin(delivery)
 
     def _queue(self, delivery: Delivery, options: ProduceOptions) -> SharedProducer:
         topic = delivery.topic
