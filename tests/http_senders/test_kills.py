@@ -18,6 +18,7 @@ from tests.waiting import eventually
 TOPIC: Final = "clicks"
 PARTITIONS: Final = 3
 ANSWERS_TOO_EARLY: Final = """
+import functools
 from raftlog.records.publishing import publisher
 from raftlog_cli.__main__ import main
 
@@ -25,7 +26,8 @@ async def deliver(call, delivery):
     call.publisher.producers.submit(delivery, call.options)
 
 publisher.Call._deliver = deliver
-publisher.LAYOUT_KEPT_S = 3600  # Otherwise a request for metadata could notice the outage.
+# Otherwise a request for metadata would notice the outage.
+publisher.Topics.ask = functools.cache(publisher.Topics.ask)
 main()
 """
 

@@ -106,7 +106,7 @@ class Traffic:
         form = FORMS[number % len(FORMS)]
         values = [b'{"request":%d,"part":%d}' % (number, part) for part in range(1 + number % 7)]
         if form == "last record too large":
-            values.append(b'{"request":%d,"text":"%b"}' % (number, b"x" * RECORD_BYTES_MAX))
+            values.append(b'{"request":%d,"part":"%b"}' % (number, b"x" * RECORD_BYTES_MAX))
         body = b"[%b]" % b",".join(values) if form == "array" else b"\n".join(values)
         headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
         if form in ("gzip", "cut gzip"):

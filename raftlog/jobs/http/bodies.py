@@ -19,6 +19,7 @@ from .unpacking import BODY_BYTES_MAX, Reserve, check_utf_8, in_utf_8, unlimited
 from .values import SMALL_BYTES, json_values, key_in, lines
 
 RECORDS_PER_STEP: Final = 1000
+FIELDS_AFTER_VALUE: Final = Record(None, None, [])[2:]
 LINES_TYPE: Final = re.compile(r"application/(x-)?(ndjson|jsonl|json-?lines)")
 HEADER_NAME: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 SECRET_HEADER: Final = re.compile(
@@ -87,12 +88,11 @@ class Splitter:
             return (yield from _enveloped(request, body, reserve))
         values = yield from _values(request, body, reserve)
         records: list[Record] = []
-        headers: Headers = []
         for start in range(0, len(values), RECORDS_PER_STEP):
             if start:
                 yield
             part = values[start : start + RECORDS_PER_STEP]
-            records += [Record(None, value, headers) for value in part]
+            records += _plain_records(part)
         return records
 
     def _add_keys_and_headers(
@@ -128,6 +128,12 @@ class Splitter:
             for name in self._kept_headers
             if name in request.headers
         ]
+
+
+def _plain_records(values: list[bytes]) -> list[Record]:
+    """Return records without keys and headers, in half the time of Record's own constructor."""
+    new = tuple.__new__
+    return [new(Record, (None, value) + FIELDS_AFTER_VALUE) for value in values]  # noqa: RUF005
 
 
 def _enveloped(request: Request, body: bytes, reserve: Reserve) -> Steps[list[Record]]:

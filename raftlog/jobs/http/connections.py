@@ -18,6 +18,27 @@ PIPELINED_MAX: Final = 32
 IDLE_S_MAX: Final = 75
 
 
+class _JoinedWrites:
+    """A transport that sends the head of a 200 together with its body.
+
+    uvicorn writes them separately, which costs a second system call and a second packet.
+    """
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self._head = b""
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._transport, name)
+
+    def write(self, data: bytes) -> None:
+        if data.startswith(b"HTTP/1.1 200 "):
+            self._head = data
+        else:
+            self._transport.write(self._head + data)
+            self._head = b""
+
+
 class Connection(HttpToolsProtocol):
     """One sender's connection. The server closes it at `deadline_s`."""
 
@@ -34,6 +55,7 @@ class Connection(HttpToolsProtocol):
             others.discard(quietest)
             quietest.transport.abort()
         super().connection_made(transport)
+        self._joined_writes = cast("asyncio.Transport", _JoinedWrites(transport))
         self._heard_s = time.monotonic()
         self.deadline_s = self._heard_s + HEAD_S_MAX
 
@@ -85,6 +107,8 @@ class Connection(HttpToolsProtocol):
             raise httptools.HttpParserError("too many requests wait")
         if not self.parser.should_upgrade():
             super().on_headers_complete()
+            if self.scope["method"] != "HEAD":  # No body would follow the head.
+                self.cycle.transport = self._joined_writes
 
     def on_body(self, body: bytes) -> None:
         self._head_bytes = 0

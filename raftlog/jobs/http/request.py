@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 from urllib.parse import parse_qsl
 
 T = TypeVar("T")
@@ -13,17 +13,17 @@ Steps: TypeAlias = Generator[None, None, T]
 STEP_BYTES: Final = 256 * 1024  # One step unpacks, decodes or hashes this much.
 
 
-class Request(NamedTuple):
+class Request:
     """The names of `headers` are in lower case, and their values are decoded as Latin-1."""
 
-    method: str
-    topic: str
-    headers: Mapping[str, str]
-    query: Mapping[str, str]
-
-    @property
-    def media_type(self) -> str:
-        return self.headers.get("content-type", "").partition(";")[0].strip().lower()
+    def __init__(
+        self, method: str, topic: str, headers: Mapping[str, str], query: Mapping[str, str]
+    ) -> None:
+        self.method = method
+        self.topic = topic
+        self.headers = headers
+        self.query = query
+        self.media_type = headers.get("content-type", "").partition(";")[0].strip().lower()
 
 
 def query_of(query_string: bytes) -> dict[str, str]:

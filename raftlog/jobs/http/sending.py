@@ -38,7 +38,10 @@ class Sender:
         Raises Refusal before anything is sent, and ClientError at any time.
         """
         call = Call(self._publisher, self._options[topic], InLoop(), LIMIT_S)
-        if misfit := await call.check(records):
+        # If the largest record fits, the others need no check, which saves a tenth of their cost.
+        largest = None if places is not None else _largest_of(records)
+        may_misfit = largest is None or await call.check([largest])
+        if may_misfit and (misfit := await call.check(records)):
             raise _refusal_of(misfit.error.code, f"record {misfit.position + 1}: {misfit.error}")
         part_length = min(PART_RECORDS_MAX, 1 + len(records) * PART_BYTES // size_bytes)
         for start in range(0, len(records), part_length):
@@ -51,6 +54,17 @@ class Sender:
                 raise await call.error_of(delivery)
             if places is not None:
                 places += zip(delivery.partitions, delivery.offsets, strict=True)
+
+
+def _largest_of(records: Sequence[Record]) -> Record | None:
+    """Return the largest of several records without keys, or else None.
+
+    Outside an envelope, all records have the same headers, and all have a key or none has.
+    """
+    if not 1 < len(records) <= PART_RECORDS_MAX or records[0].key is not None:
+        return None
+    lengths = [len(record.value or b"") for record in records]
+    return records[lengths.index(max(lengths))]
 
 
 def _refusal_of(code: int, problem: str) -> Refusal:

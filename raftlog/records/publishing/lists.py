@@ -131,8 +131,8 @@ class ListSender:
         if delivery.errors:
             suffix = f"; {self._counts(failed=len(delivery.errors))}"
             raise await call.error_of(delivery, suffix=suffix)
-        for index, partition in enumerate(delivery.partitions):
-            note_end(self.end_offsets, partition, delivery.offsets[index])
+        for partition, offset in zip(delivery.partitions, delivery.offsets, strict=True):
+            note_end(self.end_offsets, partition, offset)
 
     async def _warn_of_expiry(self, topic: Topic, timestamp_ms: int) -> None:
         if wall_ms() - timestamp_ms < expiry.FRESH_MS:

@@ -89,8 +89,6 @@ class Delivery:
         self.records = records
         self.waiter = waiter
         self.deadline_s = deadline_s
-        self.partitions: list[int | None] = [None] * len(records)
-        self.offsets: list[int | None] = [None] * len(records)
         self.errors: dict[int, KafkaError] = {}
         self.problem: Exception | None = None  # An error of the whole delivery, not of a record.
         self.topic_error: ClientError | None = None  # Why the topic was not found meanwhile.
@@ -101,28 +99,32 @@ class Delivery:
 
         self.started_s = monotonic_s()
         self.unanswered = set(range(len(records)))
-        self._reports: dict[int, dict[KafkaError | None, Message]] = {}
+        # The `__setitem__` of each dict takes the delivery report of one record. confluent-kafka
+        # loses Ctrl-C in a callback that is written in Python.
+        self.reports: list[dict[KafkaError | None, Message]] = [{} for _ in records]
+        self.refused_in: dict[int, int] = {}  # The partitions of the records that are sent again.
         self.has_neighbours = False  # Its batches may have had records of other calls.
         self.must_be_alone = False
 
-    def callback_for(self, index: int) -> Callable[[KafkaError | None, Message], None]:
-        """Return the function that takes a record's delivery report.
+    @property
+    def partitions(self) -> list[int | None]:
+        return [next(iter(each.values())).partition() if each else None for each in self.reports]
 
-        It is a dict's method, because confluent-kafka loses Ctrl-C in a callback written in Python.
-        """
-        report = self._reports[index] = {}
-        return report.__setitem__
+    @property
+    def offsets(self) -> list[int | None]:
+        return [offset_of(each[None]) if None in each else None for each in self.reports]
 
     def read_reports(self) -> None:
-        for index in list(self.unanswered):
-            if report := self._reports.get(index):
-                error, message = report.popitem()
-                self.partitions[index] = message.partition()
-                if error is None:
-                    self.offsets[index] = offset_of(message)
-                else:
-                    self.errors[index] = error
-                self.unanswered.discard(index)
+        reports = self.reports
+        unanswered = set()
+        for index in self.unanswered:
+            if None in reports[index]:
+                continue  # The record is acknowledged.
+            if (error := next(iter(reports[index]), None)) is None:
+                unanswered.add(index)
+            else:
+                self.errors[index] = error
+        self.unanswered = unanswered
 
     def fail_from(self, index: int, error: KafkaError | None) -> None:
         """Expect no report for this record and the later ones. Without `error`, set `problem`."""
@@ -135,13 +137,18 @@ class Delivery:
     def prepare_resending(self) -> None:
         """Let the refused records be sent alone, which shows whose record was the bad one."""
         self.unanswered = set(self.errors)
+        for index, partition in enumerate(self.partitions):
+            if index in self.errors:
+                self.reports[index] = {}
+                if partition is not None:
+                    self.refused_in[index] = partition
         self.errors = {}
         self.has_neighbours = False
         self.must_be_alone = True
 
     def unanswered_partitions(self) -> set[tuple[str, int | None]]:
         """Return the partitions that a suspect still needs. Its refusals have named them."""
-        return {(self.topic.name, self.partitions[index]) for index in self.unanswered}
+        return {(self.topic.name, self.refused_in.get(index)) for index in self.unanswered}
 
     @property
     def is_partly_written(self) -> bool:
@@ -382,14 +389,18 @@ class SharedProducer:
         topic = delivery.topic.name
         for index in sorted(delivery.unanswered):
             record = delivery.records[index]
-            refused_in = delivery.partitions[index]
+            partition = delivery.refused_in.get(index, record.partition)
+            report = delivery.reports[index].__setitem__
             try:
+                if not (record.timestamp_ms or record.headers):  # Keywords make the call slower.
+                    produce(topic, record.value, record.key, partition, report)
+                    continue
                 produce(
                     topic,
                     record.value,
                     record.key,
-                    record.partition if refused_in is None else refused_in,
-                    delivery.callback_for(index),
+                    partition,
+                    report,
                     timestamp=record.timestamp_ms,
                     headers=record.headers or None,  # type: ignore[arg-type]
                 )
