@@ -13,6 +13,7 @@ from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
 from unittest import mock
+from urllib.request import Request, urlopen
 
 import pytest
 from raftlog_cli.commands.jobs.tasks import checked_file, task_of
@@ -193,6 +194,23 @@ def test_a_record_near_the_limit_is_written_or_refused(
     assert len(values(cluster, "small")) == 2 * statuses.count(200)
 
 
+def test_a_raised_limit_applies_at_once(client: Client) -> None:
+    assert client.post(bytes(3_000_000)) == 413
+    run_here("topics", "alter", "shared", "--config", "max.message.bytes=4000000")
+    assert client.post(bytes(3_000_000)) == 200
+
+
+def test_an_envelope_gets_its_offsets_in_order(cluster: Cluster, admin: Admin) -> None:
+    admin.create_topic("placed", partitions=2)
+    client = Client("placed")
+    body = json.dumps({"records": [{"value": 1, "partition": each} for each in (1, 0, 1)]})
+    url = f"http://127.0.0.1:{client.port}/topics/placed"
+    request = Request(url, body.encode(), {"Content-Type": "application/vnd.kafka.json.v2+json"})
+    with serving(cluster, client), urlopen(request) as answer:
+        offsets = json.load(answer)["offsets"]
+    assert [(each["partition"], each["offset"]) for each in offsets] == [(1, 0), (0, 0), (1, 1)]
+
+
 def test_a_stop_answers_the_requests_that_it_has_taken(cluster: Cluster) -> None:
     client = Client("drained")
     with ExitStack() as server, ThreadPoolExecutor() as threads:
@@ -323,6 +341,7 @@ def test_the_advice_mends_a_changed_secret_and_a_deleted_topic(
         ('http = "a"\nverify = "paypal"', "one of github"),
         ('http = "a"\nsecret-file = "none"', "no such file"),
         ('http = "a"\ncertificate = "jobs.toml"', "needs a PEM file"),
+        ('http = "a"\n[next]\nhttp = "b"', "also that of job web"),
         ('http = "a,b"', "each topic by itself"),
         ('http = "_jobs.lake"', "internal topic"),
     ],
@@ -331,6 +350,8 @@ def test_a_wrong_section(cluster: Cluster, tmp_path: Path, keys: str, advice: st
     file = tmp_path / "jobs.toml"
     file.write_text(f"[web]\n{keys}")
     assert advice in run_here("jobs", "check", str(file), status=1)[0]
+    (mistake,) = checked_file(file, Given(cluster.bootstrap_servers)).mistakes
+    assert advice in mistake.text
 
 
 def test_a_reload_notices_a_new_secret_in_the_variable(

@@ -17,7 +17,7 @@ from raftlog.jobs.runtime.rights import reporting_problems
 from raftlog.jobs.runtime.work import MissingSource
 
 from ...common_options import Given
-from .tasks import task_of
+from .tasks import refuse_taken_port, task_of
 
 
 def check_job(job: Job, jobs: Sequence[Job], given: Given) -> dict[str, Any]:
@@ -27,6 +27,7 @@ def check_job(job: Job, jobs: Sequence[Job], given: Given) -> dict[str, Any]:
     waits_for: list[str] = []
     try:
         task = task_of(job, given)
+        refuse_taken_port(job, task, jobs, given)
         with Brokers(task.session) as brokers:
             warnings += reporting_problems(brokers, job.name, has_standby=task.service is None)
         problems += task.check()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, chdir
 from dataclasses import replace
 from importlib import import_module
@@ -50,6 +50,7 @@ def checked_file(path: Path, given: Given, skipped: Collection[str] = ()) -> Job
         try:
             with _working_in(path.parent):
                 task = task_of(job, given)
+                refuse_taken_port(job, task, found.jobs, given)
         except (ClientError, RaftlogError, OSError) as error:
             reason = (
                 str(error) if isinstance(error, InvalidArgument) else Redaction(job)(str(error))
@@ -61,6 +62,19 @@ def checked_file(path: Path, given: Given, skipped: Collection[str] = ()) -> Job
             file.fingerprints[job.name] = _fingerprint(job, task)
             file.uses_home |= task.session.bootstrap_servers == given.bootstrap_servers
     return file
+
+
+def refuse_taken_port(job: Job, task: Task, jobs: Sequence[Job], given: Given) -> None:
+    """Raise InvalidArgument if an earlier job has the address. Either could get the requests."""
+    if task.service is None:
+        return
+    for earlier in (each for each in jobs[: jobs.index(job)] if each.kind == job.kind):
+        try:
+            other = task_of(earlier, given).service
+        except (ClientError, RaftlogError):  # That job can't start, and reports why.
+            continue
+        if other is not None and other.address == task.service.address:
+            raise InvalidArgument(f"its port is also that of job {earlier.name}; give each its own")
 
 
 def _working_in(directory: Path) -> AbstractContextManager[None]:
@@ -80,7 +94,7 @@ def _fingerprint(job: Job, task: Task) -> str:
     }
     sessions = (task.session, (task.source or task).session)
     clusters = [(each.bootstrap_servers, str(each.config)) for each in sessions]
-    uses_variable = job.kind == "http" and "secret-file" not in values
+    uses_variable = job.kind == "http" and not (values.get("secret-file") or values.get("public"))
     secret = os.environ.get(HTTP_SECRET) if uses_variable else None
     return work_id_of(sorted(values.items()), task.query, clusters, secret)
 

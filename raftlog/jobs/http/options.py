@@ -63,8 +63,8 @@ class HttpOptions:
 
     @property
     def instance(self) -> str:
-        """A process that starts again has the same value, so it replaces its old reports."""
-        return f"{self.host}:{self.port}" if self.port else f"process {os.getpid()}"
+        """With a fixed port, a new process has the same value, and replaces the old reports."""
+        return f"{self.host}:{self.port}" if self.port else os.urandom(8).hex()
 
     def read_rules(self) -> Rules:
         """Read the secrets. Raises InvalidArgument."""
