@@ -11,6 +11,7 @@ import io
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -114,6 +115,7 @@ class Application:
             # The text of another error may quote the body.
             known = error if is_ours else ClientError(f"unexpected {type(error).__name__}")
             self.tally.note_failure(topic, failure_of(explained(known, topic=topic)), time.time())
+            error.__traceback__ = None  # This one would keep the records.
             refusal = unacknowledged()
         self.tally.note_refused(None if refusal.reason == "paused" else topic, refusal, time.time())
         return _refused(refusal)
@@ -132,7 +134,7 @@ class Application:
 
         body = await _read_body(request, ticket, receive)
         now_s = time.time()
-        records = await ticket.run(
+        records = splitter.common_records(request, body) or await ticket.run(
             splitter.records(request, body, now_s=now_s, reserve=ticket.reserve)
         )
         del body  # The records have their own copies.
@@ -146,7 +148,12 @@ class Application:
             return await _offsets_answer(places)
         if request.media_type == "application/x-protobuf":  # OTLP's exporters decode the answer.
             return Answer(200, b"", b"application/x-protobuf")
-        return Answer(200, b'{"records":%d}\n' % len(records))
+        return _accepted(len(records))
+
+
+@lru_cache(maxsize=128)
+def _accepted(record_count: int) -> Answer:
+    return Answer(200, b'{"records":%d}\n' % record_count)
 
 
 def _request_of(scope: Mapping[str, Any]) -> Request:

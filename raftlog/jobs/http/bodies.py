@@ -16,10 +16,20 @@ from .refusals import Refusal, bad_body, too_large
 from .request import Request, Steps
 from .signatures import Verifier
 from .unpacking import BODY_BYTES_MAX, Reserve, check_utf_8, in_utf_8, unlimited, unpacked
-from .values import SMALL_BYTES, json_values, key_in, lines
+from .values import SMALL_BYTES, common_json_values, json_values, key_in, lines
 
 RECORDS_PER_STEP: Final = 1000
 FIELDS_AFTER_VALUE: Final = Record(None, None, [])[2:]
+# What programs, curl and browsers label JSON with.
+COMMON_LABELS: Final = frozenset(
+    {
+        "application/json",
+        "application/json; charset=utf-8",
+        "application/x-ndjson",
+        "application/x-www-form-urlencoded",
+        "text/plain;charset=UTF-8",
+    }
+)
 LINES_TYPE: Final = re.compile(r"application/(x-)?(ndjson|jsonl|json-?lines)")
 HEADER_NAME: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
 SECRET_HEADER: Final = re.compile(
@@ -46,10 +56,24 @@ class Splitter:
         self._kept_headers = list(dict.fromkeys(name.lower() for name in names))
         self._key_field = key_field
         self._verifier = verifier
+        self._has_options = key_field is not None or verifier is not None or bool(names)
 
     def is_envelope(self, request: Request) -> bool:
         """True if the sender expects the answer of Confluent's REST Proxy."""
         return request.media_type.startswith(envelopes.FAMILY) and not self._is_verbatim(request)
+
+    def common_records(self, request: Request, body: bytes) -> list[Record] | None:
+        """Return what `records` would for small and plain JSON, or else None.
+
+        The generators of `records` would add a tenth to the CPU time of such a request.
+        """
+        headers = request.headers
+        if self._has_options or request.query or "content-encoding" in headers:
+            return None
+        if headers.get("content-type") not in COMMON_LABELS:
+            return None
+        values = common_json_values(body)
+        return _plain_records(values) if values and body.isascii() else None
 
     def records(
         self, request: Request, body: bytes, *, now_s: float, reserve: Reserve = unlimited

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import ssl
 import threading
 import time
@@ -24,6 +25,9 @@ from .options import HttpOptions
 
 CLOSING_S: Final = 1  # The work has already waited for the requests that it has taken.
 TICKS_PER_S: Final = 10
+# With Python's default of 700, collections visit the records in flight again and again, which
+# takes a tenth of the CPU time. Reference counts free them anyway.
+GC_THRESHOLDS: Final = (20_000, 1, 10)
 
 
 class Server(uvicorn.Server):
@@ -55,6 +59,7 @@ class Server(uvicorn.Server):
         self.thread.start()
 
     def _run(self) -> None:
+        gc.set_threshold(*GC_THRESHOLDS)
         with self._socket, asyncio.Runner(loop_factory=new_fast_loop) as runner:
             runner.run(self.serve([self._socket]))
 

@@ -28,7 +28,7 @@ def check_count(count: int, what: str = "records") -> None:
 
 def json_values(text: bytes) -> Steps[list[bytes]]:
     """Return the elements of a single array, or else the documents. Raises NotJson, Refusal."""
-    if len(text) <= SMALL_BYTES and (values := _common_json_values(text)):
+    if values := common_json_values(text):
         return values
     cursor = JsonCursor(text)
     first = cursor.peek()
@@ -53,15 +53,18 @@ def json_values(text: bytes) -> Steps[list[bytes]]:
     return values
 
 
-def _common_json_values(text: bytes) -> list[bytes] | None:
-    """Split flat and strictly valid JSON five times as fast as the cursor, or return None."""
+def common_json_values(text: bytes) -> list[bytes] | None:
+    """Split small, flat and strict JSON five times as fast as the cursor, or return None."""
+    if len(text) > SMALL_BYTES:
+        return None
     try:
         if text.startswith(b"["):
             values = list(map(bytes, ELEMENTS.decode(text)))
         else:
             values = list(map(bytes, DOCUMENTS.decode_lines(text)))
-            if not all(value.startswith(b"{") for value in values):
-                return None
+            for value in values:
+                if not value.startswith(b"{"):
+                    return None
     except (ValueError, RecursionError):
         return None
     for value in values:

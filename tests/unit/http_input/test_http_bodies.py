@@ -39,7 +39,14 @@ def request_of(label: str = FORM, query: bytes = b"", **headers: str) -> Request
 
 
 def records(body: bytes, request: Request, **options: Any) -> list[Record]:
-    return at_once(Splitter(**options).records(request, body, now_s=0))
+    """Split a body. The shortcut for common bodies must agree, or leave it alone."""
+    splitter = Splitter(**options)
+    found = None
+    try:
+        found = at_once(splitter.records(request, body, now_s=0))
+    finally:
+        assert splitter.common_records(request, body) in (None, found)
+    return found
 
 
 def split(body: bytes, *arguments: Any, **headers: str) -> list[bytes | None]:
