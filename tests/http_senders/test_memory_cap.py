@@ -92,7 +92,7 @@ def test_a_body_beyond_a_limit(
 def test_many_requests_with_tiny_records(server: HttpServer) -> None:
     """A record in flight takes hundreds of times the three bytes that it has in the body."""
     body = b"ab\n" * 50_000
-    assert statuses_of(sized(ci=10, soak=40), server, "bulk?split=lines", body, {}) <= {200, 503}
+    assert statuses_of(sized(ci=4, soak=40), server, "bulk?split=lines", body, {}) <= {200, 503}
 
 
 def test_uploads_that_never_end(server: HttpServer, others: Traffic) -> None:

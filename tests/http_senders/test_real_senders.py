@@ -157,7 +157,7 @@ def check_webhooks(
     """The server accepts exactly the deliveries that the sender's own library accepts."""
     known = [OLD_SECRET, NEW_SECRET]
     arguments = cluster.bootstrap_servers, directory, scheme, "--verify", scheme
-    with HttpServer(*arguments, secret=" ".join(known)) as server:
+    with HttpServer(*arguments, secret="\n".join(known)) as server:
         for secrets, age_s, body in DELIVERIES:
             headers = sign(secrets, int(time.time()) - age_s)
             is_valid = any(accepts(body, headers, secret) for secret in known)
