@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from raftlog.doctor.metrics import JobMetrics
 from raftlog.jobs.http.in_flight import unacknowledged
 from raftlog.jobs.http.refusals import Refusal
 from raftlog.jobs.http.tally import OTHER_TOPIC, Tally
@@ -64,6 +65,9 @@ def test_the_last_reports_of_serving_instances_add_up() -> None:
     job = combined(reports)
     assert job.state == "running"
     assert job.run.traffic == Traffic(instance_count=2, records_per_s=5, refusal_counts={"body": 2})
+    metrics = {each.name: each.samples for each in JobMetrics([job]).collect()}
+    names = ("instances", "records_per_second", "refused_requests")
+    assert [metrics[f"raftlog_job_{name}"][0].value for name in names] == [2, 5, 2]
 
 
 def test_a_good_instance_does_not_hide_a_bad_one() -> None:
