@@ -70,7 +70,7 @@ MIRROR_GAPS_TOPIC: Final = GAPS_TOPIC_PREFIX + "mirror"
 # of consumers.
 SINK_MARK: Final = "raftlog sink"  # More may follow. See jobs/sink/progress.py.
 MIRROR_MARK: Final = "raftlog mirror"
-WORKER_MARK: Final = "raftlog work 1"  # An ordered worker adds more. See pipeline/holdups.py.
+WORKER_MARK: Final = "raftlog work 1"  # An ordered worker adds more. See admin/holdups.py.
 # The rebalance timeout of a member for which its group must wait, however long that takes.
 ENDLESS_REBALANCE_MS: Final = 2**31 - 1
 SQL_MARK: Final = "raftlog sql"  # The metadata of a continuous query's offsets begins with this.

@@ -5,7 +5,9 @@ raftlog/api.py joins these classes. Start with connected.py, then read topics.py
 Data      topics.py, offsets.py (also deletes records), elections.py, configs.py
 Clients   groups.py (results in group_results.py, the lag in group_lag.py), transactions.py
 Queues    dead_letter_topics.py checks a dead-letter topic; retry_topics.py names retry topics
+          replays.py warns before a reset runs jobs for later twice
 Order     overtaking.py warns before added partitions break the order of workers
+          holdups.py says what holds up a partition of an ordered worker
 Cluster   cluster.py, quorum.py, moving.py (reassignments; moves/ does the work)
 Archive   archive.py; archive_losses.py previews what a config change would remove from it
 Damage    damage.py (results in damage_results.py; scrubbing.py and losses.py do the work)

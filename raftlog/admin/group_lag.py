@@ -8,24 +8,31 @@ from dataclasses import replace
 from raftlog.client.brokers import Brokers
 from raftlog.grouping import grouped
 from raftlog.ids import TopicPartition, is_waiting_topic
+from raftlog.system.clocks import wall_ms
 
 from .group_results import GroupDescription, GroupPartition, GroupSummary, Member
-from .queries.groups import SHARE, committed_by_group
+from .holdups import Holdup
+from .queries.groups import SHARE, Commit, commits_by_group
 from .queries.offsets import EARLIEST, LATEST, known_offsets
 from .queries.shares import ShareOffset, share_offsets
 
 
 def summaries_with_lag(brokers: Brokers, groups: Sequence[GroupSummary]) -> list[GroupSummary]:
     """Return the same groups with their lag. Raises ClientError."""
-    committed = committed_by_group(
+    commits = commits_by_group(
         brokers, {group.name: group.coordinator for group in groups if group.type != SHARE}
     )
     shared = share_offsets(brokers, [group.name for group in groups if group.type == SHARE])
+    committed = {name: _offsets(each) for name, each in commits.items()}
     bounds = Bounds(brokers, committed.values())
     found = []
     for group in groups:
         offsets = committed.get(group.name, {})
-        pairs = [bounds.lags(key, offsets.get(key)) for key in bounds.partitions_of(offsets)]
+        waiting = waiting_records(commits.get(group.name, {}))
+        pairs = [
+            (0, 0) if key in waiting else bounds.lags(key, offsets.get(key))
+            for key in bounds.partitions_of(offsets)
+        ]
         pairs += [(offset.lag, offset.lag) for offset in shared.get(group.name, {}).values()]
         known = [lag for lag, _ in pairs if lag is not None]
         lag_max = sum(most or 0 for _, most in pairs)
@@ -43,7 +50,7 @@ def summaries_with_lag(brokers: Brokers, groups: Sequence[GroupSummary]) -> list
 def with_partitions(
     brokers: Brokers,
     groups: Iterable[GroupDescription],
-    committed: Mapping[str, Mapping[TopicPartition, int]],
+    commits: Mapping[str, Mapping[TopicPartition, Commit]],
 ) -> dict[str, GroupDescription]:
     """Return the groups with their position in each partition of the topics that they read.
 
@@ -52,24 +59,45 @@ def with_partitions(
     """
     owners = [(group, _members_by_partition(group)) for group in groups]
     read = {
-        group.name: {**dict.fromkeys(owned), **committed[group.name]} for group, owned in owners
+        group.name: {**dict.fromkeys(owned), **_offsets(commits[group.name])}
+        for group, owned in owners
     }
     bounds = Bounds(brokers, read.values())
     found = {}
     for group, owned in owners:
         offsets = read[group.name]
+        waiting = waiting_records(commits[group.name])
         partitions = (
             GroupPartition(
                 *key,
                 offsets.get(key),
                 bounds.ends.get(key),
-                *bounds.lags(key, offsets.get(key)),
+                *((0, 0) if key in waiting else bounds.lags(key, offsets.get(key))),
                 owned.get(key, ())[-1:],
             )
             for key in bounds.partitions_of(offsets)
         )
-        found[group.name] = replace(group, partitions=tuple(partitions))
+        count = sum(bounds.lags(key, offsets[key])[0] or 0 for key in waiting)
+        found[group.name] = replace(group, partitions=tuple(partitions), waiting=count)
     return found
+
+
+def waiting_records(
+    commits: Mapping[TopicPartition, Commit],
+) -> dict[TopicPartition, tuple[int, int]]:
+    """Return the offset and the due time of each record for which an ordered worker waits.
+
+    Neither such a record nor those behind it are lag.
+    """
+    return {
+        key: (commit.offset, holdup.due_ms)
+        for key, commit in commits.items()
+        if (holdup := Holdup.parse(commit.metadata)) and holdup.due_ms > wall_ms()
+    }
+
+
+def _offsets(commits: Mapping[TopicPartition, Commit]) -> dict[TopicPartition, int]:
+    return {key: commit.offset for key, commit in commits.items()}
 
 
 def with_share_partitions(

@@ -74,7 +74,8 @@ class GroupDescription:
 
     `type` is `classic`, `consumer`, `share` or `streams`. Classic groups have no epochs.
     `coordinator` is a broker id. If an old broker knows only the offsets of a group, `type` and the
-    coordinator are None. `waiting` counts the jobs for later of a queue, which are not lag.
+    coordinator are None. `waiting` counts the jobs for later, which are not lag. For ordered
+    workers, it includes the records behind them.
     """
 
     name: str
@@ -119,9 +120,10 @@ class OffsetChanges:
     `group_type` is None for a new group.
 
     After a dry run of `reset_offsets`, `warning` is set if the group has members, which would make
-    the real call fail.
+    the real call fail. `replay_warning` is set if jobs for later may run twice.
     """
 
     group_type: str | None
     changes: tuple[OffsetChange, ...]
     warning: str | None = None
+    replay_warning: str | None = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from fnmatch import fnmatchcase
@@ -34,6 +35,7 @@ from .queries.names import kafka_names
 from .queries.offsets import OFFSET_MAX, OffsetChoice, choose_offsets
 from .queries.partitions import Choice, find_partitions, grouped
 from .queries.shares import alter_share_offsets, delete_share_offsets, share_offsets
+from .replays import replay_warning
 from .retry_topics import is_later_topic, retry_prefix
 
 STATES: Final = (
@@ -197,6 +199,9 @@ class GroupAdmin(Connected):
         Give exactly one of `to`, `to_time` and `shift_by`. The new offset always lies between the
         partition's start and end. If a partition fails, others may have been changed.
 
+        If a queue's jobs for later may run twice, the call first issues a RuntimeWarning. A dry run
+        only returns it, as `replay_warning`.
+
         Args:
             group: The id of the group.
             to: `"earliest"`, `"latest"` or an offset.
@@ -246,14 +251,18 @@ class GroupAdmin(Connected):
                 for key, offset in new.items()
                 if offset >= committed[key] or not key.topic.startswith(retry_prefix(group))
             }
+        planned = [OffsetChange(key, old.get(key), offset) for key, offset in new.items()]
+        is_queue = found is not None and found.type == SHARE
+        repeats = replay_warning(self._brokers, group, planned) if is_queue else None
+        if repeats and not dry_run:
+            warnings.warn(repeats, RuntimeWarning, stacklevel=3)
         done = new if dry_run else self._commit_offsets(group, found, commits, new, on_error)
-        changes = tuple(
-            OffsetChange(key, old.get(key), offset) for key, offset in new.items() if key in done
-        )
+        changes = tuple(each for each in planned if each.partition in done)
         return OffsetChanges(
             None if found is None else found.type,
             changes,
             None if obstacle is None else str(obstacle),
+            repeats,
         )
 
     def alter_offsets(
@@ -351,7 +360,7 @@ class GroupAdmin(Connected):
             shared = with_share_partitions(
                 self._brokers, [group for group in groups.values() if group.type == SHARE]
             )
-            committed = queries.committed_by_name(
+            committed = queries.commits_by_name(
                 self._brokers, [name for name in names if name not in shared]
             )
         except Refused as error:

@@ -61,6 +61,6 @@ def _warning(group: str, topic: str, lag: int) -> str:
     return printable(
         f"Group {group} handles {topic} in order, and has {counted(lag, 'record')} left. "
         "More partitions move keys, so new records would overtake older ones with the same key. "
-        f"To keep the order: stop the producers, wait until `{describe}` shows no lag, "
-        "add the partitions, and start the producers again."
+        f"To keep the order: stop the producers, wait until `{describe}` shows no lag "
+        "and no waiting jobs, add the partitions, and start the producers again."
     )

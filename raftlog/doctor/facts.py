@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.admin.acls import Acl
 from raftlog.admin.dead_letter_topics import DeadLetterProblem
+from raftlog.admin.holdups import Presence
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.holdups import Presence
 from raftlog.pipeline.positions import Loss, Position, Reason, Source, check
+from raftlog.pipeline.retention_risks import RetentionRisk
 from raftlog.protocol.archive_questions import Answer
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.aside_report import AsideReport
@@ -190,6 +191,7 @@ class Queue:
     # How long ago a worker should have moved the first job for later.
     overdue_ms: int = 0
     later_count: int = 0
+    retention_risks: Sequence[RetentionRisk] = ()
     # The unfinished offsets that were deleted from those topics.
     deleted: Counter[str] = field(default_factory=Counter)
     # The offset and the problem of each record that holds up an ordered worker's partition.

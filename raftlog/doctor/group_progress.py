@@ -6,19 +6,22 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
+from raftlog.admin.group_lag import waiting_records
 from raftlog.admin.group_results import GroupDescription, GroupPartition
+from raftlog.admin.holdups import Holdup
 from raftlog.admin.queries.groups import SHARE, Commit, commits_of
 from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.holdups import Holdup
 from raftlog.pipeline.owners import GroupKind, group_kind, has_ordered_workers
+from raftlog.pipeline.retention_risks import ordered_risks, queue_risks
 from raftlog.protocol.work_report import TopicWork
+from raftlog.records.waiting_jobs import later_topics_in
 from raftlog.system.clocks import wall_ms
 from raftlog.text.display import counted, duration_text
 
@@ -68,7 +71,8 @@ NO_MEMBERS: Final[Mapping[GroupKind, LagReason]] = {
 class GroupProgress:
     """A group, how fast it reads, and why it lags.
 
-    `reasons` is empty if it has no lag, is catching up, or was not watched long enough.
+    `reasons` is empty if it has no lag, is catching up, or was not watched long enough. Waiting
+    jobs add reasons even without lag.
     """
 
     group: GroupDescription
@@ -115,14 +119,16 @@ class GroupWatch:
 
     def look(self, brokers: Brokers, group: GroupDescription) -> GroupProgress:
         """Call `sample` with what the cluster says about the group. Raises ClientError."""
-        is_needed = group.lag_max and group.type != SHARE
+        is_needed = (group.lag_max or group.waiting) and group.type != SHARE
         commits = commits_of(brokers, group.name) if is_needed else {}
         work: list[TopicWork] = []
         if group.lag_max and group.type == SHARE:
             with suppress(ClientError):  # It only refines the advice.
                 reports = work_reports(brokers, [group.name])[group.name]
                 work = [each for report in reports for each in report.topics]
-        return self.sample(group, partial(stable_ends, brokers), commits, work)
+        progress = self.sample(group, partial(stable_ends, brokers), commits, work)
+        risks = _retention_risks(brokers, group, commits) if group.waiting else ()
+        return replace(progress, reasons=(*risks, *progress.reasons))
 
     def sample(
         self,
@@ -138,15 +144,16 @@ class GroupWatch:
         """
         now_s = self._clock()
         self._note_commits(group, now_s)
-        pace = self._pace.sample(group.partitions)
+        pace = self._pace.sample(_with_waiting_as_lag(group))
         self._count_restarts(group, now_s)
         still = {
             key: Still(now_s - since_s, sum(at_s > since_s for at_s in self._restarts_s))
             for key, (_, since_s) in self._since.items()
         }
-        if not group.lag_max:
-            return GroupProgress(group, pace, ())
         commits = commits or {}
+        if not group.lag_max:
+            waits = [reason for _, reason in _held_up(commits)] if group.waiting else []
+            return GroupProgress(group, pace, tuple(waits[:NAMES_SHOWN_MAX]))
         kind = group_kind(group.name, group.type, commits.values())
         if not group.members and kind in NO_MEMBERS:
             return GroupProgress(group, pace, (NO_MEMBERS[kind],))
@@ -262,6 +269,28 @@ def reasons(
     if 2 * sum(moving.values()) >= sum(row.lag_max or 0 for row in behind.values()):
         is_failing = any(each.waiting or each.raised for each in work)
         yield from _too_slow(group, pace, moving, is_failing=is_failing)
+
+
+def _with_waiting_as_lag(group: GroupDescription) -> Sequence[GroupPartition]:
+    """The pace comes from the lag, so records that begin to wait would otherwise count as read."""
+    if group.type == SHARE or not group.waiting:
+        return group.partitions
+    return [
+        row
+        if row.lag != 0 or row.end is None or row.committed is None
+        else replace(row, lag_max=row.end - row.committed)
+        for row in group.partitions
+    ]
+
+
+def _retention_risks(
+    brokers: Brokers, group: GroupDescription, commits: Commits
+) -> list[LagReason]:
+    if group.type == SHARE:
+        risks = queue_risks(brokers, group.name, later_topics_in(brokers, group.name))
+    else:
+        risks = ordered_risks(brokers, group.name, waiting_records(commits), now_ms=wall_ms())
+    return [LagReason(f"The {each.text}.", f"{each.advice}.") for each in risks if each.is_known]
 
 
 def _held_up(commits: Commits) -> Iterator[tuple[TopicPartition, LagReason]]:

@@ -9,6 +9,7 @@ from typing import Final
 from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
 from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
+from raftlog.admin.holdups import Holdup, Presence
 from raftlog.admin.queries.configs import visible_configs
 from raftlog.admin.queries.groups import (
     SHARE,
@@ -19,12 +20,12 @@ from raftlog.admin.queries.groups import (
 )
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.shares import ShareOffset, share_offsets
-from raftlog.admin.retry_topics import retry_prefix
+from raftlog.admin.retry_topics import is_later_topic, retry_prefix
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import MIRROR_SOURCE_CONFIG, TopicPartition, is_waiting_topic
-from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.owners import Pipeline, has_ordered_workers
+from raftlog.pipeline.retention_risks import ordered_risks, queue_risks
 from raftlog.protocol.letter_headers import failure_in
 from raftlog.records.dead_letters.letters import OpenLetters
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
@@ -72,6 +73,9 @@ def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
         with _if_possible(facts, name):
             _add_overdue(brokers, queue, waiting)
         with _if_possible(facts, name):
+            later = {key.topic for key in own if is_later_topic(name, key.topic)}
+            queue.retention_risks = list(queue_risks(brokers, name, later))
+        with _if_possible(facts, name):
             for key, offset in (retries | offsets[name]).items():
                 if key.topic not in queue.subscribed and offset.lag != 0:
                     _add_unattended(brokers, facts, queue, key, offset)
@@ -105,6 +109,9 @@ def ordered_queues_of(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> Itera
             for key, each in states.items()
             if each.is_waiting(now_ms=now_ms)
         }
+        with _if_possible(facts, name):
+            risks = ordered_risks(pipeline.brokers, name, queue.due_records, now_ms=now_ms)
+            queue.retention_risks = [each for each in risks if each.is_known]
         if holdups:
             _add_work(pipeline.brokers, facts, [queue])
         if is_stopped:
@@ -132,6 +139,9 @@ def _add_work(brokers: Brokers, facts: Facts, queues: Sequence[Queue]) -> None:
 def _add_overdue(brokers: Brokers, queue: Queue, waiting_topics: Collection[str]) -> None:
     left = unfinished_in(brokers, queue.group, waiting_topics)
     queue.later_count = sum(each.job_count for each in left.values())
+    for key, each in left.items():
+        if each.deleted_count:
+            queue.deleted[key.topic] += each.deleted_count
     starts = {key: each.end - each.job_count for key, each in left.items() if each.job_count}
     for record in first_records(brokers, starts):
         late_ms = queue.now_ms - wait_end_ms(record, now_ms=queue.now_ms)

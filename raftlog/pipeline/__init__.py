@@ -7,8 +7,8 @@ Positions
     sources.py          asks the cluster for the facts that this decision needs
     backlogs.py         asks what waits after a position
     gaps.py             the losses that the user has accepted
-    holdups.py          what holds up a partition of an ordered worker
-    skips.py            requests to skip such a record
+    skips.py            requests to skip a record that holds up an ordered worker
+    retention_risks.py  finds the settings that can delete waiting jobs
 
 Roles
     owners.py           what each topic and group is, and which job owns it

@@ -16,6 +16,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from raftlog.admin.dead_letter_topics import TOPIC_NAME
 from raftlog.admin.group_results import GroupSummary
+from raftlog.admin.holdups import Holdup
 from raftlog.admin.job_groups import job_kind
 from raftlog.admin.queries.cluster import is_raftlog
 from raftlog.admin.queries.configs import TOPIC, visible_configs
@@ -52,7 +53,6 @@ from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.identity import Origin
 
 from .gaps import Gap, read_gaps
-from .holdups import Holdup
 from .links import Link
 from .positions import is_same_topic
 from .problems import Cause

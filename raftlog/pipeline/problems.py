@@ -87,6 +87,7 @@ class Cause(StrEnum):
     WINDOW_FULL = "queue-window-full"
     JOBS_DELETED = "queue-jobs-deleted"
     RETENTION_SHORT = "queue-retention-short"
+    WAITING_AT_RISK = "waiting-jobs-at-risk"
     LETTER_TOPIC = "dead-letter-topic-unusable"
     LETTERS_WAIT = "dead-letters-wait"
     LETTERS_MISSING = "dead-letters-missing"
@@ -309,6 +310,7 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
     Cause.RETENTION_SHORT: _warning(
         Form.NONE, "Retention can delete a job between its attempts.", "retention_ms", "delay_ms"
     ),
+    Cause.WAITING_AT_RISK: _warning(Form.NONE, "Retention can delete a job before its time."),
     Cause.LETTER_TOPIC: _problem(Form.NONE, "A group's dead-letter topic can't take letters."),
     Cause.LETTERS_WAIT: _warning(Form.NONE, "A broker can't write dead letters yet."),
     Cause.LETTERS_MISSING: _warning(

@@ -14,6 +14,7 @@ import msgspec
 
 from raftlog.admin.connected import connect
 from raftlog.admin.dead_letter_topics import TOPIC_NAME
+from raftlog.admin.holdups import Holdup
 from raftlog.admin.queries.configs import Resource, config_values
 from raftlog.admin.queries.groups import commits_of, describe_group
 from raftlog.admin.queries.records import PartitionClient
@@ -26,8 +27,6 @@ from raftlog.protocol.batches import Compression, Record
 from raftlog.records.dead_letters.names import skip_topic
 from raftlog.records.fetching.single_fetch import read_windows
 from raftlog.system.clocks import monotonic_s, wall_ms
-
-from .holdups import Holdup
 
 WAIT_PAUSE_S: Final = 0.2
 

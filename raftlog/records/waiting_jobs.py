@@ -82,7 +82,8 @@ class Unfinished(NamedTuple):
     start: int
     end: int
     job_count: int
-    is_unsettled: bool  # The position is missing, or beyond the end. A share fetch sets it.
+    is_unsettled: bool  # The position is missing, or outside the log. A share fetch sets it.
+    deleted_count: int  # Jobs that were deleted unfinished. That share fetch also resets this.
 
 
 def unfinished_in(
@@ -101,7 +102,10 @@ def unfinished_in(
         start = end if at.lag == 0 else min(max(first, at.start or 0), end)
         count = end - start if at.lag is None else min(at.lag, end - start)
         is_unsettled = count > 0 if at.start is None else at.start > end
-        found[key] = Unfinished(start, end, count, is_unsettled)
+        deleted = first - (at.start or 0)
+        if at.lag is not None:
+            deleted = min(deleted, at.lag - (end - first))
+        found[key] = Unfinished(start, end, count, is_unsettled or deleted > 0, max(0, deleted))
     return found
 
 

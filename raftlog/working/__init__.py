@@ -17,6 +17,7 @@ computed_fields.py     lets a pydantic model read the computed fields that it ha
 lasting_errors.py      shows a test the error of a handler that keeps failing
 django_connections.py  closes Django's old connections around each call
 delays.py       `Retry`, and the switch with which a test skips all waiting
+retention_log.py       logs that retention can delete waiting jobs, or has deleted some
 later/          stores the jobs of a queue until their time
 ordered/        the worker for `ordered=True`, in a consumer group
 """

@@ -99,6 +99,8 @@ class Claims:
 def _is_due(lock: Lock, now_s: float) -> bool:
     if lock.needs_claim:
         return now_s - lock.claimed_s >= RETRY_S
+    if 0 <= now_s - lock.renewed_s < CHECK_S:
+        return False
     # A lock that can't be renewed has an infinite `renewed_s`.
     confirmed_s = lock.claimed_s if lock.renewed_s > now_s else max(lock.claimed_s, lock.renewed_s)
     return lock.is_claimable and now_s - confirmed_s >= CHECK_S

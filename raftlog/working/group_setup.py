@@ -29,6 +29,7 @@ from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import is_retriable
+from raftlog.client.deadlines import until
 from raftlog.client.errors import ClientError, NotAuthorized, NotFound, Refused, Unreachable
 from raftlog.client.rights_advice import how_to_allow
 from raftlog.client.session import Session
@@ -44,11 +45,12 @@ from raftlog.records.dead_letters.names import (
 from raftlog.records.fetching.leaders import PASSING_CODES
 from raftlog.records.fetching.single_fetch import UNPACKED_BYTES_MAX
 from raftlog.records.waiting_jobs import first_records, unfinished_in, wait_end_ms
-from raftlog.system.clocks import wall_ms
+from raftlog.system.clocks import monotonic_s, wall_ms
 from raftlog.text.shell import shell_command
 
 from . import logger
 from .delays import skips_waiting
+from .retention_log import RetentionLog
 
 START: Final = "share.auto.offset.reset"
 ISOLATION: Final = "share.isolation.level"
@@ -61,6 +63,7 @@ ATTEMPTS: Final = 10
 FIRST_WAIT_MS: Final = 8000
 WAIT_MS_MAX: Final = 60_000
 AWAITED_MS: Final = 60_000  # `until_empty` waits for jobs that are due so soon after its start.
+LOSS_CHECK_S: Final = 5.0
 RENEWALS_FROM: Final = 2  # A version of ShareFetch.
 UPGRADE: Final = "`raftlog cluster features upgrade` turns on what the brokers support"
 NO_LETTERS: Final = "a job that is given up leaves no dead letter, only a line in this log"
@@ -89,6 +92,7 @@ class Queue:
     later_topics: Sequence[LaterTopics] = ()  # Only those that this user may see.
     is_skipping: bool = False  # True if a test skips all waiting.
     started_ms: int = field(default_factory=wall_ms)
+    retention_log: RetentionLog = field(default_factory=RetentionLog, compare=False)
 
     @property
     def due_topics(self) -> list[str]:
@@ -143,9 +147,15 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                     f"this user may not set up group {group}, so jobs could be skipped. {allow}",
                 ) from None
             raise
+        later_topics = self._visible_later_topics(group, topics)
+        # The first fetch moves the group past deleted jobs, which hides their loss.
+        with suppress(ClientError):  # An offline partition there must not hold up other jobs.
+            names = [name for each in later_topics for name in each]
+            with until(monotonic_s() + LOSS_CHECK_S):
+                queue.retention_log.check(self._brokers, group, names)
         return replace(
             queue,
-            later_topics=self._visible_later_topics(group, topics),
+            later_topics=later_topics,
             is_skipping=skips_waiting(self._brokers.cluster_id),
         )
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
+from operator import itemgetter
 from typing import Final
 
 from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import Code
+from raftlog.grouping import grouped
 from raftlog.ids import NO_LEADER_EPOCH
 from raftlog.protocol.letter_headers import NO_FAILURE, Failure
 from raftlog.records.fetching.broker_threads import Address
@@ -100,32 +102,22 @@ class Locks:
 
     def take_due(self, address: Address, *, now_s: float, renewal_s: float) -> Acknowledgements:
         """Return what to tell a broker now. Pass its answer to `answered`."""
-        locks = {
-            key: lock
-            for key, lock in self.held.items()
+        # Hashing a topic id is slow, and bulk fetches bring thousands of locks. So use no dict.
+        locks = [
+            (place, offset, lock)
+            for (place, offset), lock in self.held.items()
             if lock.address == address and not lock.needs_claim
-        }
+        ]
         # When one lock is due, those that are half due are renewed too, to save requests.
-        if any(now_s - lock.renewed_s >= renewal_s for lock in locks.values()):
+        if any(now_s - lock.renewed_s >= renewal_s for _, _, lock in locks):
             renewal_s /= 2
-        due: dict[SharePlace, list[Acknowledgement]] = {}
-        alone = set()
-        for place, offset in sorted(locks, key=lambda key: (not locks[key].is_doubtful, key[1])):
-            lock = locks[place, offset]
+        ready = []
+        for place, offset, lock in locks:
             kind = lock.job.kind if now_s >= lock.job.delayed_until_s else RENEWED
             is_early = kind == RENEWED and now_s - lock.renewed_s < renewal_s
-            if is_early or now_s < lock.resend_s or place in alone:
-                continue
-            if lock.is_doubtful:
-                alone.add(place)
-            lock.sent = kind
-            ranges = due.setdefault(place, [])
-            new = Acknowledgement(offset, offset + 1, kind, lock.job.failure)
-            last = ranges[-1] if ranges else None
-            if last and (last.end, last.kind, last.failure) == (offset, kind, new.failure):
-                new = ranges.pop()._replace(end=new.end)
-            ranges.append(new)
-        return due
+            if not is_early and now_s >= lock.resend_s:
+                ready.append((place, (offset, kind, lock)))
+        return {place: _take_ranges(each) for place, each in grouped(ready).items()}
 
     def answered(
         self, address: Address, errors: Mapping[SharePlace, Refused | None], *, now_s: float
@@ -174,3 +166,22 @@ class Locks:
             self._lost[key] = self.held.pop(key).job
             if len(self._lost) > LOST_MAX:
                 del self._lost[next(iter(self._lost))]
+
+
+def _take_ranges(ready: list[tuple[int, int, Lock]]) -> list[Acknowledgement]:
+    """Mark one partition's locks as sent, given their offsets and kinds. Join their neighbours."""
+    ready.sort(key=itemgetter(0))
+    doubtful = [(offset, kind, lock) for offset, kind, lock in ready if lock.is_doubtful]
+    starts: list[tuple[int, int, Failure]] = []
+    ends: list[int] = []
+    for offset, kind, lock in doubtful[:1] or ready:
+        lock.sent = kind
+        if ends and ends[-1] == offset and starts[-1][1:] == (kind, lock.job.failure):
+            ends[-1] += 1
+        else:
+            starts.append((offset, kind, lock.job.failure))
+            ends.append(offset + 1)
+    return [
+        Acknowledgement(first, end, kind, failure)
+        for (first, kind, failure), end in zip(starts, ends, strict=True)
+    ]

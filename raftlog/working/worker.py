@@ -116,7 +116,7 @@ class Worker:
         ids = {name: topic_id for topic_id, name in sessions.leaders.names.items()}
         for topics in self._queue.later_topics:
             topic_id = ids.get(topics.waiting)
-            if topic_id is None and topics in self._postponing.written:
+            if topic_id is None and topics in self._postponing.created:
                 sessions.leaders.refresh(is_searching=True, is_slow=False)
             elif topic_id is not None and topic_id not in self._waiting_ids:
                 self._waiting_ids.add(topic_id)
@@ -263,13 +263,15 @@ class Worker:
         leaders = {
             place: address
             for address, places in plan.items()
-            if address is not None and address not in self._sessions.asking
+            if address is not None
             for place in places
             if self._sessions.key(place).topic in self._queue.topics
         }
         if not self._handlers.free_count:
             self._bulk_fetches.probe(leaders, now_s=now_s)
-        place = next((each for each in self._bulk_fetches.counts if each in leaders), None)
+        # Probes include busy leaders, because a claim may be open at the time of every probe.
+        idle = {each for each in leaders if leaders[each] not in self._sessions.asking}
+        place = next((each for each in self._bulk_fetches.counts if each in idle), None)
         return (leaders[place], place) if place and self._postponing.has_room else None
 
     def _next_source(self, plan: Plan, now_s: float) -> tuple[Address | None, float]:

@@ -9,6 +9,7 @@ from mirror_helpers import Pair, create, send
 from test_failover import fail_over, impatient, open_transaction  # noqa: F401
 
 import raftlog
+from raftlog.admin.holdups import Holdup, Presence
 from raftlog.admin.queries.groups import commit_offsets, commits_of
 from raftlog.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.client.brokers import Brokers
@@ -16,7 +17,6 @@ from raftlog.client.session import Session
 from raftlog.core.coordinators.share.batches import StateBatch
 from raftlog.ids import TopicPartition
 from raftlog.jobs.mirror import promotion
-from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.records.dead_letters.letters import OpenLetters, open_letters
 from raftlog.server.apis import share_groups
 from raftlog.testing import Cluster

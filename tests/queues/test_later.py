@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 import threading
 import time
+import warnings
 from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -12,9 +15,12 @@ from typing import Any
 import pytest
 
 import raftlog
-from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Record, Refused, Retry
+from raftlog import Admin, InvalidArgument, NotAuthorized, Record, Refused, Retry
+from raftlog.admin.queries.shares import ShareOffset, share_offsets
+from raftlog.console.pages.group import plan_of
 from raftlog.console.pages.readers import find_readers
 from raftlog.doctor import queues
+from raftlog.doctor.group_progress import GroupWatch
 from raftlog.records.due_times import due_ms_in
 from raftlog.records.text.lines import Consumed
 from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for, wait_end_ms
@@ -22,6 +28,7 @@ from raftlog.testing import Cluster
 from raftlog.working.delays import SKIP_VARIABLE
 from raftlog.working.later import mover
 from raftlog.working.worker import Worker
+from tests.in_process import run_here
 from tests.queues.later import check_jobs_for_later
 from tests.queues.workers import working
 from tests.waiting import WAIT_S, eventually
@@ -116,6 +123,118 @@ def test_an_early_job_in_its_last_delivery_is_stored_before_another_job_runs(
     assert stored == [True]
 
 
+def follow(cluster: Cluster, advice: str, *options: str) -> None:
+    for command in set(re.findall(r"`raftlog (topics .*?)`", advice)):
+        run_here(*shlex.split(command), *options, "-b", cluster.bootstrap_servers)
+
+
+def risks(admin: Admin, group: str) -> list[str]:
+    """Return the commands that doctor advises, and check that the group's page has the same."""
+    commands = [
+        each.fixes[0].command
+        for each in admin.diagnose()
+        if each.code == "waiting-jobs-at-risk" and f"group {group}" in each.subjects
+    ]
+    page = GroupWatch().look(admin._brokers, admin.describe_group(group))
+    assert re.findall("`(raftlog topics .*?)`", str(page.reasons)) == commands
+    return commands
+
+
+def test_an_ordered_wait_is_no_lag_and_warns_of_retention(
+    cluster: Cluster, admin: Admin, caplog: pytest.LogCaptureFixture
+) -> None:
+    admin.create_topic("row", partitions=1, configs={"retention.bytes": 10**10})
+    admin.produce("row", [Record("late", not_before=10 * DAY), "behind"])
+    with working(cluster.bootstrap_servers, "row", id, ordered=True):
+        eventually(lambda: "can delete the waiting jobs" in caplog.text)
+    group = admin.describe_group("row")
+    assert (group.lag, group.waiting) == (0, 2)
+    assert [each.lag for each in admin.list_groups() if each.name == "row"] == [0]
+    (command,) = risks(admin, "row")
+    assert re.search(r"retention.ms=\d+ --config retention.bytes=-1", command)
+    follow(cluster, caplog.text)
+    eventually(lambda: not risks(admin, "row"), ignoring=AssertionError)
+
+
+def test_retention_of_stored_jobs_is_reported_before_and_after_a_loss(
+    cluster: Cluster, admin: Admin, caplog: pytest.LogCaptureFixture
+) -> None:
+    def is_loss_found() -> bool:
+        return any(each.text == "group cut has lost up to 2 jobs" for each in admin.diagnose())
+
+    waiting = "retry.cut.__waiting.cut"
+    cluster.create_topic("cut")
+    admin.produce("cut", [Record("late", not_before=DAY)] * 2)
+    with working(cluster.bootstrap_servers, "cut", id):
+        eventually(lambda: any(each.start for each in waiting_positions(admin, "cut")))
+    for topic in (waiting, "retry.cut.__due.cut"):
+        admin.alter_configs("topic", topic, configs={"retention.ms": 3_600_000})
+    assert len(risks(admin, "cut")) == 2
+    last = cluster.records(waiting)[-1]
+    admin.delete_records((waiting, last.partition), before_offset=last.offset + 1)
+    assert is_loss_found()
+    with working(cluster.bootstrap_servers, "cut", id):
+        eventually(lambda: not any(each.lag for each in waiting_positions(admin, "cut")))
+    assert caplog.text.count("group cut has lost 2 jobs for later") == 1
+    assert is_loss_found()
+    follow(cluster, caplog.text)
+    eventually(lambda: not risks(admin, "cut"), ignoring=AssertionError)
+
+
+def waiting_positions(admin: Admin, group: str) -> list[ShareOffset]:
+    positions = share_offsets(admin._brokers, [group], with_waiting=True)[group]
+    return [each for key, each in positions.items() if "__waiting" in key.topic]
+
+
+def test_a_replay_first_says_how_to_run_waiting_jobs_once(
+    cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.create_topic("twice")
+    admin.produce("twice", [Record("late", not_before=DAY)])
+    drain(cluster, "twice")
+    reset = ("groups", "reset-offsets", "twice", "--to-earliest", "-b", cluster.bootstrap_servers)
+    _, advice = run_here(*reset)
+    assert plan_of(admin._brokers, "twice", {"to": "start"})[1] == advice.strip()
+    with warnings.catch_warnings(action="error"), pytest.raises(RuntimeWarning, match="1 job for"):
+        admin.reset_offsets("twice", to="earliest")
+    assert admin.describe_group("twice").lag == 0
+    follow(cluster, advice, "--yes")
+    assert run_here(*reset, "--execute")[1] == ""
+    monkeypatch.setenv(SKIP_VARIABLE, admin.describe_cluster().id)
+    assert drain(cluster, "twice") == [b"late"]
+
+
+def test_a_group_that_starts_at_latest_moves_all_its_jobs_in_small_steps(
+    cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_all = mover.Mover._write_all
+    sizes = []
+    runs: list[Any] = []
+
+    def count_and_write(self: mover.Mover, jobs: list[WaitingJob]) -> None:
+        sizes.append(len(jobs))
+        write_all(self, jobs)
+
+    def handle(job: Any) -> None:
+        if job.attempt == 1:
+            raise Retry(after_s=1)
+        runs.append(job.offset)
+
+    monkeypatch.setattr(mover.Mover, "_write_all", count_and_write)
+    monkeypatch.setattr(mover, "UNACCEPTED_MAX", 2)
+    cluster.create_topic("new")
+    admin.alter_configs("group", "new", configs={"share.auto.offset.reset": "latest"})
+    admin.produce("new", ["skipped"])
+    drain(cluster, "new", handle)
+    admin.produce("new", [Record("late", not_before=DAY)])
+    drain(cluster, "new", handle)
+    admin.produce("new", ["soon"] * 7)
+    drain(cluster, "new", handle)
+    assert sorted(runs) == list(range(2, 9))
+    assert admin.describe_group("new").waiting == 1
+    assert max(sizes) <= 2
+
+
 def test_a_header_in_seconds_is_refused() -> None:
     with pytest.raises(ValueError, match="not seconds"):
         due_ms_in([("raftlog.not_before", b"1800000000")])
@@ -144,7 +263,7 @@ def test_a_busy_worker_stores_more_jobs_than_it_can_lock(cluster: Cluster, admin
 
     def handle(job: Any) -> None:
         runs.append(job.value)
-        free.wait(WAIT_S)
+        free.wait(2 * WAIT_S)  # The test must fail before this frees a thread.
 
     cluster.create_topic("busy")
     late = [Record("late", not_before=DAY)]
@@ -203,16 +322,9 @@ def test_a_test_waits_for_nothing(
 def test_a_job_that_can_not_be_stored_is_kept(
     cluster: Cluster, admin: Admin, caplog: pytest.LogCaptureFixture
 ) -> None:
-    def set_up(name: str, value: str) -> None:
-        admin.alter_configs("group", "poor", configs={f"share.{name}": value})
-
     cluster.create_topic("poor")
-    set_up("release.backoff.ms", "100")
-    set_up("auto.offset.reset", "by_duration:PT1H")
+    admin.alter_configs("group", "poor", configs={"share.release.backoff.ms": 100})
     admin.produce("poor", [Record("late", not_before=DAY)])
-    with pytest.raises(ClientError, match=r"set group poor share.auto.offset.reset=earliest"):
-        drain(cluster, "poor")
-    set_up("auto.offset.reset", "earliest")
     admin.create_acls("*", operations="read", topics="retry.poor.*")
     with pytest.raises(NotAuthorized, match=r"read write create delete --topic .retry.poor.\*"):
         drain(cluster, "poor")

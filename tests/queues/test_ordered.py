@@ -20,7 +20,9 @@ import pytest
 
 import raftlog
 from raftlog import Admin, NotFound, Record, Reject
+from raftlog.admin import holdups
 from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
+from raftlog.admin.holdups import Holdup, Presence
 from raftlog.admin.overtaking import partition_warnings
 from raftlog.admin.queries.groups import commit_offsets, commits_of
 from raftlog.client.brokers import Brokers
@@ -35,8 +37,6 @@ from raftlog.doctor.checks.clients import check_lag
 from raftlog.doctor.facts import Facts, Queue, Reading
 from raftlog.doctor.gathering import gather
 from raftlog.ids import TopicPartition
-from raftlog.pipeline import holdups
-from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.owners import Pipeline
 from raftlog.records.due_times import NOT_BEFORE
 from raftlog.system.clocks import wall_ms

@@ -330,7 +330,7 @@ def group_row(group: GroupDescription, progress: GroupProgress | None) -> dict[s
     return head_of(group) | {
         "lag": group.lag,
         "lag_max": group.lag_max,
-        **({"waiting": group.waiting} if group.type == SHARE else {}),
+        **({"waiting": group.waiting} if group.type == SHARE or group.waiting else {}),
         **watched,
         "partitions_without_lag": sum(each.lag is None for each in group.partitions),
         "members": list(map(member_row, group.members)),

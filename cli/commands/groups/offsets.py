@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import warnings
+from functools import partial
 from typing import Annotated, Any
 
 import typer
@@ -17,7 +19,7 @@ from raftlog.text.display import counted
 from ...command import CommandSession, command
 from ...options import GroupArgument, PartitionsOption, YesOption
 from ...outcomes import Outcome, of_partition, report
-from ...terminal.output import confirm, print_text
+from ...terminal.output import confirm, print_text, print_warning
 from .command import app
 
 
@@ -109,14 +111,22 @@ def reset_offsets(
 
     failed: dict[TopicPartition, ClientError] = {}
     with connect(GroupAdmin, session) as admin:
+        reset = partial(
+            admin.reset_offsets,
+            name,
+            **given[0],
+            partitions=topics or None,
+            on_error=failed.__setitem__,
+        )
         try:
-            result = admin.reset_offsets(
-                name,
-                **given[0],
-                partitions=topics or None,
-                dry_run=not execute,
-                on_error=failed.__setitem__,
-            )
+            result = reset(dry_run=True)
+            if result.replay_warning:
+                print_warning(result.replay_warning)
+            if execute:
+                confirm("Reset anyway?", yes=yes or not result.replay_warning)
+                failed.clear()
+                with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
+                    result = reset()
         except NoOffsets:
             raise ClientError(
                 f"group {name} has no committed offsets: give the topics by --topic"

@@ -9,14 +9,14 @@ from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.admin.group_lag import summaries_with_lag
 from raftlog.admin.group_results import GroupSummary
-from raftlog.admin.queries.groups import WITHOUT_MEMBERS, Commit
+from raftlog.admin.holdups import Holdup, Presence
+from raftlog.admin.queries.groups import SHARE, WITHOUT_MEMBERS, Commit
 from raftlog.admin.queries.offsets import LATEST, known_offsets
 from raftlog.admin.queries.partitions import partitions_in
 from raftlog.client.brokers import Brokers
 from raftlog.doctor.findings import Finding
 from raftlog.doctor.job_description import permitted_jobs, problems_of
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.owners import Pipeline, Role, is_bookkeeping
 from raftlog.pipeline.reports import JobStatus
 
@@ -120,7 +120,7 @@ def _offsets(pipeline: Pipeline, summaries: dict[str, GroupSummary]) -> Offsets:
         offsets[f"group {name}"] = {key: commit.offset for key, commit in commits.items()}
     for name, group in summaries.items():
         role = pipeline.groups[name]
-        if role.kind == "queue" and group.lag is not None:
+        if role.kind == "queue" and group.type == SHARE and group.lag is not None:
             # A queue finishes its jobs in any order, so only their number tells its progress.
             written = sum(sum(offsets[f"topic {topic}"].values()) for topic in role.reads)
             offsets[f"group {name}"] = {TopicPartition(name, 0): written - group.lag}

@@ -118,10 +118,11 @@ async def reset(request: Request) -> Response:
     given = request.query_params
     members, topics = await cluster_of(request).ask(members_and_topics, name)
     plan = None
+    warning = None
     problem = ""
     if "to" in given:
         try:
-            plan = await cluster_of(request).ask(plan_of, name, given)
+            plan, warning = await cluster_of(request).ask(plan_of, name, given)
         except ClientError as error:
             problem = str(error)
     return render(
@@ -134,6 +135,7 @@ async def reset(request: Request) -> Response:
         topics=topics,
         given=given,
         plan=plan,
+        replay_warning=warning,
         problem=problem,
         encoded=encode_plan(plan or ()),
         status=400 if problem else 200,
@@ -153,8 +155,8 @@ def members_and_topics(brokers: Brokers, name: str) -> tuple[tuple[Member, ...],
     return found.members, sorted(topics)
 
 
-def plan_of(brokers: Brokers, name: str, given: Mapping[str, str]) -> list[Move]:
-    """Return the changes that the form asks for. Raises ClientError."""
+def plan_of(brokers: Brokers, name: str, given: Mapping[str, str]) -> tuple[list[Move], str | None]:
+    """Return the changes that the form asks for, and a warning. Raises ClientError."""
     admin = connect(GroupAdmin, brokers)
     topic = given.get("topic", "").strip()
     failed: dict[TopicPartition, ClientError] = {}
@@ -162,7 +164,7 @@ def plan_of(brokers: Brokers, name: str, given: Mapping[str, str]) -> list[Move]
         try:
             plan = admin.delete_offsets(name, partitions=[topic or "*"], dry_run=True)
         except NoOffsets:
-            return []
+            return [], None
     else:
         plan = admin.reset_offsets(
             name,
@@ -172,7 +174,8 @@ def plan_of(brokers: Brokers, name: str, given: Mapping[str, str]) -> list[Move]
             on_error=failed.__setitem__,
         )
     moves = [Move(each.partition, each.old, each.new) for each in plan.changes]
-    return sorted(moves + [Move(key, None, None, str(problem)) for key, problem in failed.items()])
+    moves += [Move(key, None, None, str(problem)) for key, problem in failed.items()]
+    return sorted(moves), plan.replay_warning
 
 
 def target_of(given: Mapping[str, str]) -> dict[str, Any]:

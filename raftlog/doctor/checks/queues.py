@@ -7,10 +7,10 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from raftlog.admin.dead_letter_topics import KEEP_LETTERS, TOPIC_NAME
+from raftlog.admin.holdups import STILL_S, Presence, is_unusually_long
 from raftlog.admin.retry_topics import retry_prefix
 from raftlog.ids import TopicPartition, is_waiting_topic
 from raftlog.pipeline.group_verdict import planned_pause_s
-from raftlog.pipeline.holdups import STILL_S, Presence, is_unusually_long
 from raftlog.pipeline.margins import NIGHTLY_PAUSE_MS_MAX
 from raftlog.pipeline.problems import CAUSES, Cause
 from raftlog.protocol.health_report import QueueReport
@@ -167,6 +167,9 @@ def check_queues(facts: Facts) -> Iterator[Finding]:
         yield from _full_window(facts, queue)
         yield from _deleted_jobs(facts, queue)
         yield from _short_retentions(facts, queue)
+        for risk in queue.retention_risks:
+            meaning = "A deleted job may never run, and leaves no dead letter."
+            yield _finding(queue, Cause.WAITING_AT_RISK, risk.text, meaning, Fix(risk.command))
 
 
 def _overdue(queue: Queue) -> Finding:

@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.admin.group_results import GroupSummary
+from raftlog.admin.holdups import Holdup, Presence
 from raftlog.admin.queries.groups import (
     SHARE,
     WITHOUT_MEMBERS,
@@ -34,7 +35,6 @@ from raftlog.admin.queries.offsets import EARLIEST, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.ids import MIRROR_MARK, GroupId, TopicName, TopicPartition
-from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.pipeline.problems import Problem
 
 from .queues import Queues, copy_queues, read_queues

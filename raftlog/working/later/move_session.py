@@ -54,6 +54,8 @@ class MoveSession:
         item = self._ask(ApiKey.SHARE_FETCH, fields)
         if item is None or not item.acquired_records:
             return None
+        self._claims = []
+        self._lost = set()
         if item.log_epoch != NO_LEADER_EPOCH:
             self._claims = [
                 Claim(offset, each.delivery_count, item.log_epoch)

@@ -29,6 +29,7 @@ from .move_session import MoveSession
 from .writer import Writer
 
 JOBS_MAX: Final = 1000  # In one move.
+UNACCEPTED_MAX: Final = 100  # A crash between their write and their acceptance repeats these jobs.
 LOOK_BYTES: Final = 256 * 1024
 # A leader drops the state of a group that has no session with it, so a fetch must outlast loading
 # it. The wait doubles while fetches bring nothing.
@@ -74,11 +75,13 @@ class Mover:
         if not self._starts or monotonic_s() - self._refreshed_s > REFRESH_S:
             self._refreshed_s = monotonic_s()
             self._wait_ends_ms.clear()
+            self._queue.retention_log.check(self._brokers, self._queue.group, self._topics)
         elif not self._ready_counts(count_max=1):
             return False
 
         # Other workers have moved jobs, too.
         left = unfinished_in(self._brokers, self._queue.group, [self._topics.waiting])
+        self._queue.retention_log.report_losses(self._queue.group, left)
         # A leader notices a truncated log only in a share fetch, so a new mover sends one.
         is_new = not self._starts
         counts = {
@@ -89,7 +92,7 @@ class Mover:
         self._fetch_waits_ms = {
             key: wait_ms
             for key, wait_ms in self._fetch_waits_ms.items()
-            if key in left and left[key].job_count
+            if key in left and (left[key].job_count or left[key].is_unsettled)
         }
         were_ready = [self._move(key, count) for key, count in sorted(counts.items())]
         if monotonic_s() - self._trimmed_s > TRIM_S:
@@ -125,12 +128,16 @@ class Mover:
         session = MoveSession(self._lock_brokers, self._ids, key)
         wait_ms = self._fetch_waits_ms.pop(key, FETCH_WAIT_MS_MIN)
         were_ready = False
-        if acquired := session.fetch(count=count, wait_ms=wait_ms):
+        for left_count in range(count, 0, -UNACCEPTED_MAX):
+            acquired = session.fetch(count=min(left_count, UNACCEPTED_MAX), wait_ms=wait_ms)
+            if acquired is None:
+                self._fetch_waits_ms[key] = min(2 * wait_ms, FETCH_WAIT_MS_MAX)
+                break
             with session.renewing(acquired.renewals()):
                 were_ready = self._write(acquired)
             session.finish(acquired.acknowledgements(ACCEPTED), self._pause)
-        else:
-            self._fetch_waits_ms[key] = min(2 * wait_ms, FETCH_WAIT_MS_MAX)
+            if not were_ready:
+                break
         session.close()
         return were_ready
 

@@ -60,7 +60,7 @@ class Postponing:
         self._is_writing = False  # True if the last write has succeeded.
         self._storer: threading.Thread | None = None
         self._movers: dict[LaterTopics, threading.Thread] = {}
-        self.written: frozenset[LaterTopics] = frozenset()
+        self.created: frozenset[LaterTopics] = frozenset()
         self._closing = threading.Event()
         self._refusal: ClientError | None = None
         self._warning = ""
@@ -148,8 +148,9 @@ class Postponing:
                         for job in stored:
                             del unstored[job]
                         self._outcomes.append((stored, True))
-                    self.written |= {topics}
+                        self._wake()  # A crash repeats these jobs until they are accepted.
             finally:
+                self.created |= writer.created
                 if unstored:
                     self._outcomes.append((list(unstored), False))
                 self._wake()

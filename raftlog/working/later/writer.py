@@ -11,7 +11,7 @@ from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.rights import lacking_rights
 from raftlog.admin.queries.topics import create_if_missing
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import NotAuthorized, Refused, Unreachable
+from raftlog.client.errors import NotAuthorized, Unreachable
 from raftlog.codes import Code
 from raftlog.grouping import grouped
 from raftlog.ids import TopicPartition
@@ -21,10 +21,10 @@ from raftlog.records.dead_letters.retrying import BATCH_BYTES_MAX, TOPIC_CONFIGS
 from raftlog.records.text.lines import Consumed
 from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for
 from raftlog.system.clocks import wall_ms
-from raftlog.text.shell import shell_command
 
 from .. import logger
 from ..group_setup import START, LaterTopics, Queue
+from .first_positions import ensure_positions
 
 CONFIGS: Final = {
     **TOPIC_CONFIGS,
@@ -43,29 +43,28 @@ class Writer:
     def __init__(self, brokers: Brokers, queue: Queue) -> None:
         self._brokers = brokers
         self._queue = queue
-        self._prepared: set[LaterTopics] = set()
+        self.created: set[LaterTopics] = set()  # They exist, and this user may use them.
+        self._starts_at_earliest = False
         self._clients: dict[TopicPartition, PartitionClient] = {}
 
     def prepare(self, topics: LaterTopics) -> None:
         """Make sure that jobs can be written to these topics, and will be read from there."""
-        if topics in self._prepared:
-            return
+        if topics not in self.created:
+            self._create_both(topics)
+        if not self._starts_at_earliest:
+            # Check each time, because another worker may have created the topics again.
+            ensure_positions(self._brokers, self._queue.group, topics)
+
+    def _create_both(self, topics: LaterTopics) -> None:
         if topics not in self._queue.later_topics:
             raise NotAuthorized(Code.TOPIC_AUTHORIZATION_FAILED, f"{topics.waiting} is hidden")
-        group = self._queue.group
-        if config_values(self._brokers, Resource("group", group)).get(START) != "earliest":
-            names = [group, f"{START}=earliest"]
-            command = shell_command("raftlog", "configs", "set", "group", names=names)
-            raise Refused(
-                Code.INVALID_CONFIG,
-                f"group {group} could skip jobs for later. Run `{command}`; "
-                "the group keeps its positions",
-            )
+        configs = config_values(self._brokers, Resource("group", self._queue.group))
+        self._starts_at_earliest = configs.get(START) == "earliest"
         self._create(topics.due, partitions=1)
         self._create(topics.waiting, partitions=len(WAITS_MS))
         if lacking := lacking_rights(self._brokers, topics, [Operation.READ, Operation.WRITE]):
             raise NotAuthorized(Code.TOPIC_AUTHORIZATION_FAILED, min(lacking.values()))
-        self._prepared.add(topics)
+        self.created.add(topics)
 
     def _create(self, topic: str, *, partitions: int) -> None:
         brokers = self._brokers
@@ -89,11 +88,12 @@ class Writer:
         for index, job in enumerate(jobs):
             records.append(job.stored(now_ms=now_ms))
             if self._queue.is_early(job.due_ms, now_ms=now_ms):
-                key = TopicPartition(topics.waiting, partition_for(job.due_ms - now_ms))
+                place = topics.waiting, partition_for(job.due_ms - now_ms)
             else:
-                key = TopicPartition(topics.due, 0)
-            places.append((key, index))
-        for key, indexes in sorted(grouped(places).items()):
+                place = topics.due, 0
+            places.append((place, index))
+        for place, indexes in sorted(grouped(places).items()):
+            key = TopicPartition(*place)
             client = self._clients.setdefault(key, PartitionClient(self._brokers, key))
             for batch in _batches(records, indexes):
                 client.write([records[index] for index in batch], Compression.NONE)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.admin.dead_letter_topics import ENABLE, TOPIC_NAME
+from raftlog.admin.holdups import Holdup
 from raftlog.admin.queries.configs import TOPIC, Resource, config_values
 from raftlog.admin.queries.groups import commits_of
 from raftlog.admin.queries.records import PartitionClient
@@ -14,7 +15,6 @@ from raftlog.admin.queries.shares import ShareOffset
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.holdups import Holdup
 from raftlog.pipeline.skips import Skip, requested_skips
 from raftlog.protocol.batches import Compression, Record
 from raftlog.protocol.letter_headers import letter_headers

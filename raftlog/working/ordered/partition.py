@@ -16,10 +16,10 @@ from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
+from raftlog.admin.holdups import Holdup, Presence
 from raftlog.admin.queries.groups import Commit
 from raftlog.client.errors import ClientError
 from raftlog.ids import NO_LEADER_EPOCH, TopicId, TopicPartition
-from raftlog.pipeline.holdups import Holdup, Presence
 from raftlog.protocol.letter_headers import NO_FAILURE
 from raftlog.records.due_times import due_ms_in
 from raftlog.records.fetching.fetcher import Lost, SuspectedTruncation

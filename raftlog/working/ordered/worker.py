@@ -11,15 +11,17 @@ from contextlib import closing, suppress
 from functools import cache, partial
 from typing import Final
 
+from raftlog.admin import holdups
+from raftlog.admin.group_lag import waiting_records
+from raftlog.admin.holdups import Presence
 from raftlog.admin.queries.groups import Commit, stable_commits_of
 from raftlog.admin.queries.offsets import EARLIEST, EpochEnd
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.deadlines import until
 from raftlog.client.errors import ClientError, Refused
 from raftlog.ids import TopicPartition
-from raftlog.pipeline import holdups
-from raftlog.pipeline.holdups import Presence
 from raftlog.pipeline.positions import Loss, Position, check
+from raftlog.pipeline.retention_risks import ordered_risks
 from raftlog.pipeline.skips import Skip, requested_skips
 from raftlog.pipeline.sources import sources_of
 from raftlog.records.delivery_problems import may_have_gaps
@@ -35,7 +37,7 @@ from raftlog.records.fetching.fetcher import (
 )
 from raftlog.records.fetching.leaders import PASSING_CODES
 from raftlog.records.fetching.unpacking import Batches
-from raftlog.system.clocks import monotonic_s
+from raftlog.system.clocks import monotonic_s, wall_ms
 
 from .. import logger
 from ..decoding import InvalidValue
@@ -53,6 +55,8 @@ SYNC_S: Final = 0.5  # Between commits and heartbeats. A crash repeats the recor
 REFRESH_S: Final = 3600.0
 BUFFER_BYTES: Final = 32 * 1024 * 1024  # A partition is not fetched while it has its share of this.
 SKIPS_S: Final = 2.0  # Between looks for requests to skip, while a record holds up a partition.
+RETENTION_S: Final = 60.0  # Between checks of the retention, unless a long wait begins.
+RETENTION_TIMEOUT_S: Final = 3.0  # No turn begins during such a check.
 OVERDUE: Final = "the handler is over time_limit_s, and has not returned"
 
 
@@ -80,6 +84,8 @@ class OrderedWorker:
         self._sync_due_s = 0.0
         self._skips: set[Skip] = set()
         self._skips_due_s = 0.0
+        self._checked_waits: dict[TopicPartition, tuple[int, int]] = {}
+        self._retention_due_s = 0.0
         self._is_synced = True  # False while heartbeats or commits fail.
         self._is_empty = False
         self._is_leaving = False  # True once it has ended on purpose.
@@ -217,6 +223,20 @@ class OrderedWorker:
                 logger.info("can't read the requests to skip a record: %s", error)
             self._skips_due_s = monotonic_s() + SKIPS_S
 
+    def _check_retention(self) -> None:
+        waits = waiting_records({key: each.stored for key, each in self._partitions.items()})
+        new = waits.items() - self._checked_waits.items()
+        is_urgent = any(self._queue.is_far_off(due_ms) for _, (_, due_ms) in new)
+        if waits and (is_urgent or monotonic_s() >= self._retention_due_s):
+            self._checked_waits = waits
+            self._retention_due_s = monotonic_s() + RETENTION_S
+            try:
+                with until(monotonic_s() + RETENTION_TIMEOUT_S):
+                    risks = ordered_risks(self._brokers, self._queue.group, waits, now_ms=wall_ms())
+                    self._queue.retention_log.report_risks(risks)
+            except ClientError as error:
+                logger.warning("can't check whether retention keeps the waiting jobs: %s", error)
+
     def _may_run(self, partition: Partition) -> bool:
         return (
             partition.place in self._member.assigned
@@ -277,6 +297,7 @@ class OrderedWorker:
                     self._check_position(partition)
             self._open_assigned()
             self._read_skips()
+            self._check_retention()
             has_records = any(
                 each.records and not self._queue.is_far_off(each.holdup.due_ms)
                 for each in self._partitions.values()

@@ -20,6 +20,7 @@ from raftlog_cli.commands.console import listening
 from starlette.testclient import TestClient
 
 from raftlog import Admin, Record
+from raftlog.admin.holdups import Holdup
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.console.cluster import Answer
@@ -36,7 +37,6 @@ from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.redaction import Redaction, without_strings
 from raftlog.pipeline import status
 from raftlog.pipeline.gaps import Gap
-from raftlog.pipeline.holdups import Holdup
 from raftlog.pipeline.links import Destination, Difference, Link
 from raftlog.pipeline.owners import Pipeline, Role
 from raftlog.pipeline.problems import Cause, Problem

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from raftlog.admin.group_results import GroupDescription, GroupPartition, Member
+from raftlog.admin.holdups import Holdup
 from raftlog.admin.queries.groups import Commit
 from raftlog.doctor.group_progress import GroupProgress, GroupWatch, LagReason, StableEnds
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.holdups import Holdup
 from raftlog.protocol.work_report import TopicWork
 
 MEMBERS = (Member("m-1", "one", "/127.0.0.1"), Member("m-2", "two", "/127.0.0.1"))

@@ -9,13 +9,13 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftlog.admin.holdups import Presence
 from raftlog.doctor import diagnosis, reading
 from raftlog.doctor.checks.clients import late_consumer_notes
 from raftlog.doctor.checks.queues import check_queues, ended_queue_notes, long_job_notes
 from raftlog.doctor.facts import Facts, Queue, Reading
 from raftlog.doctor.metrics import JobMetrics
 from raftlog.ids import TopicPartition
-from raftlog.pipeline.holdups import Presence
 from raftlog.protocol.acls import Operation
 from raftlog.protocol.json_report import BYTES_MAX
 from raftlog.protocol.work_report import GroupWork, Raised, TopicWork
