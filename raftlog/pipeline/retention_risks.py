@@ -69,7 +69,7 @@ def ordered_risks(
                 f"below {longer['retention.ms']}, it may delete the waiting jobs of group {group}"
             )
             yield RetentionRisk(text, _command(topic, longer), is_known=False)
-        needed = {}
+        needed: dict[str, str] = {}
         if 0 <= NEAR_SHARE * int(configs.get("retention.ms", -1)) < age_ms:
             needed |= longer
         if is_long and int(configs.get("retention.bytes", -1)) >= 0:
