@@ -326,7 +326,7 @@ def test_a_job_that_can_not_be_stored_is_kept(
     admin.alter_configs("group", "poor", configs={"share.release.backoff.ms": 100})
     admin.produce("poor", [Record("late", not_before=DAY)])
     admin.create_acls("*", operations="read", topics="retry.poor.*")
-    with pytest.raises(NotAuthorized, match=r"read write create delete --topic .retry.poor.\*"):
+    with pytest.raises(NotAuthorized, match=r"write create delete \S+ --topic .retry.poor.\*"):
         drain(cluster, "poor")
 
     caplog.clear()

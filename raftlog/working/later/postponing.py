@@ -168,7 +168,7 @@ class Postponing:
             return not self._closing.wait(LOOK_S)
         if isinstance(error, NotAuthorized):
             pattern = f"{retry_prefix(self._queue.group)}*"
-            rights = ("read", "write", "create", "delete", "--topic", pattern)
+            rights = ("read", "write", "create", "delete", "describe-configs", "--topic", pattern)
             error = NotAuthorized(
                 error.code,
                 "this user may not store jobs for later. Start the worker again after an "
