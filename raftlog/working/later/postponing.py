@@ -60,7 +60,7 @@ class Postponing:
         self._is_writing = False  # True if the last write has succeeded.
         self._storer: threading.Thread | None = None
         self._movers: dict[LaterTopics, threading.Thread] = {}
-        self.written: frozenset[LaterTopics] = frozenset()
+        self.created: frozenset[LaterTopics] = frozenset()
         self._closing = threading.Event()
         self._refusal: ClientError | None = None
         self._warning = ""
@@ -148,8 +148,9 @@ class Postponing:
                         for job in stored:
                             del unstored[job]
                         self._outcomes.append((stored, True))
-                    self.written |= {topics}
+                        self._wake()  # A crash repeats these jobs until they are accepted.
             finally:
+                self.created |= writer.created
                 if unstored:
                     self._outcomes.append((list(unstored), False))
                 self._wake()
@@ -167,7 +168,7 @@ class Postponing:
             return not self._closing.wait(LOOK_S)
         if isinstance(error, NotAuthorized):
             pattern = f"{retry_prefix(self._queue.group)}*"
-            rights = ("read", "write", "create", "delete", "--topic", pattern)
+            rights = ("read", "write", "create", "delete", "describe-configs", "--topic", pattern)
             error = NotAuthorized(
                 error.code,
                 "this user may not store jobs for later. Start the worker again after an "
