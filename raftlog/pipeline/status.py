@@ -162,7 +162,9 @@ def is_running(brokers: Brokers, name: str) -> bool:
         if group is not None and group.members:
             return True
     status = read_status(brokers, name)
-    return status.state in LIVE_STATES or (status.state == "paused" and status.run.is_watched)
+    # Instances that all serve have no group, but only a live process has a turn.
+    has_process = status.run.is_watched or bool(status.run.instance and status.run.turn)
+    return status.state in LIVE_STATES or (status.state == "paused" and has_process)
 
 
 def _as_of_now(brokers: Brokers, status: JobStatus) -> JobStatus:

@@ -33,7 +33,7 @@ from raftlog.jobs.runtime.job_file import Job
 from raftlog.local.ports import free_ports
 from raftlog.local.security.authority import Authority
 from raftlog.pipeline.problems import Cause
-from raftlog.pipeline.status import read_status
+from raftlog.pipeline.status import is_running, read_status
 from raftlog.registry import records
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -46,6 +46,7 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "CHANGE_INTERVAL_S", 0)
     monkeypatch.setattr(runner, "REPORT_INTERVAL_S", 0.5)
     monkeypatch.setattr("raftlog.jobs.http.input.LOOK_INTERVAL_S", 0.2)
+    monkeypatch.setattr("raftlog.jobs.runtime.paused.MEASURED_S_MAX", 0)
     monkeypatch.delenv(HTTP_SECRET, raising=False)
 
 
@@ -285,6 +286,7 @@ def test_all_instances_serve_add_up_and_follow_requests(
         assert box.refusal.startswith("400 body")
 
         assert admin.pause_job("web").health == "idle"
+        assert is_running(brokers, "web")
         assert [(each.post(b"b"), each.health()) for each in clients] == [(503, 503)] * 2
         assert admin.resume_job("web").state == "running"
         for each in clients:
