@@ -44,7 +44,7 @@ def server(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         yield started
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def others(cluster: Cluster, server: HttpServer) -> Iterator[Traffic]:
     """The senders that must notice nothing of a test."""
     first = len(cluster.records("good"))
@@ -67,12 +67,14 @@ def statuses_of(
     return {answer.result().status for answer in answers}
 
 
+@pytest.mark.usefixtures("others")
 def test_many_small_bodies_that_unpack_to_a_gibibyte(server: HttpServer) -> None:
     body = gzip.compress(bytes(32 * MIB)) * 32
     assert statuses_of(sized(ci=24, soak=200), server, "bad", body, GZIP) <= {413, 503}
     assert post(server.port, "bad", body, GZIP).status == 413
 
 
+@pytest.mark.usefixtures("others")
 @pytest.mark.parametrize(
     ("target", "make_body", "status"),
     [
@@ -89,12 +91,6 @@ def test_a_body_beyond_a_limit(
     assert post(server.port, target, make_body()).status == status
 
 
-def test_many_requests_with_tiny_records(server: HttpServer) -> None:
-    """A record in flight takes hundreds of times the three bytes that it has in the body."""
-    body = b"ab\n" * 50_000
-    assert statuses_of(sized(ci=4, soak=40), server, "bulk?split=lines", body, {}) <= {200, 503}
-
-
 def test_uploads_that_never_end(server: HttpServer, others: Traffic) -> None:
     """Together they are larger than the cap. The small ones fill the room that the large leave."""
     sizes_bytes = [15 * MIB] * 30 + [2**power for power in range(23, 0, -1)]
@@ -106,3 +102,10 @@ def test_uploads_that_never_end(server: HttpServer, others: Traffic) -> None:
                 upload.sendall(f"{head}\r\n\r\n".encode())
                 upload.sendall(bytes(size_bytes))
         others.wait_for(200)
+
+
+def test_tiny_records_that_wait_for_a_broker(cluster: Cluster, server: HttpServer) -> None:
+    """A record in flight takes hundreds of times the three bytes that it has in the body."""
+    with cluster.delay("Produce", seconds=WAIT_S):
+        assert statuses_of(70, server, "bulk?split=lines", b"ab\n" * 5000, {}) == {503}
+    assert peak_memory_bytes(server.process.pid) < RESIDENT_BYTES_MAX

@@ -25,7 +25,7 @@ from .in_flight import InFlight, Ticket, not_accepting, unacknowledged
 from .options import Rules
 from .refusals import Refusal, too_large
 from .request import Request, query_of
-from .sending import Places, Sender
+from .sending import PART_RECORDS_MAX, Places, Sender
 from .tally import OTHER_TOPIC, Tally
 from .unpacking import BODY_BYTES_MAX
 
@@ -37,6 +37,7 @@ METHODS: Final = ("POST", "PUT", "OPTIONS")
 # The memory of a request and of a record, beyond their content.
 REQUEST_BYTES: Final = 8 * 1024
 RECORD_BYTES: Final = 160
+SENT_RECORD_BYTES: Final = 500  # In addition, while librdkafka has the record.
 DISCARD_S_MAX: Final = 2.0
 PLACES_PER_STEP: Final = 1000
 HEADERS_BY_STATUS: Final = {
@@ -138,11 +139,13 @@ class Application:
             splitter.records(request, body, now_s=now_s, reserve=ticket.reserve)
         )
         del body  # The records have their own copies.
-        ticket.reserve(RECORD_BYTES * len(records))
+        size_bytes = ticket.size_bytes + RECORD_BYTES * len(records)
+        sent_count = min(len(records), PART_RECORDS_MAX)
+        ticket.reserve(RECORD_BYTES * len(records) + SENT_RECORD_BYTES * sent_count)
 
         places: Places | None = [] if splitter.is_envelope(request) else None
         if records:
-            await sender.send(request.topic, records, ticket.size_bytes, places)
+            await sender.send(request.topic, records, size_bytes, places)
             self.tally.note_accepted(request.topic, len(records), now_s)
         if places is not None:
             return await _offsets_answer(places)

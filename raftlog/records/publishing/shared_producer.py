@@ -307,9 +307,9 @@ class SharedProducer:
             while self._await_deliveries():
                 for delivery in self._next_round():
                     self._enqueue(delivery)
-                if self._producer.flush(ROUND_S_MAX):
+                if queued_count := self._producer.flush(ROUND_S_MAX):
                     time.sleep(WAIT_S_MIN)  # With gevent, no other greenlet runs during a flush.
-                self._settle()
+                self._settle(queued_count)
         except KafkaException as fatal:  # The cluster refuses the producer itself.
             error = fatal.args[0]
             self.retire()
@@ -413,10 +413,12 @@ class SharedProducer:
                 delivery.fail_from(index, refusal)
                 return
 
-    def _settle(self) -> None:
-        """Wake the callers that have their results."""
-        for delivery in self._sent:
-            delivery.read_reports()
+    def _settle(self, queued_count: int) -> None:
+        """Wake the callers that have their results. librdkafka still has `queued_count` records."""
+        # While a broker stalls, looking at every record in each round would starve other threads.
+        if queued_count != sum(len(each.unanswered) for each in self._sent):
+            for delivery in self._sent:
+                delivery.read_reports()
         done = [each for each in self._sent if not each.unanswered]
         self._sent = [each for each in self._sent if each.unanswered]
         # librdkafka remembers some errors, such as a missing right. And after any refusal, it sends
