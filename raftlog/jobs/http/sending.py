@@ -38,9 +38,12 @@ class Sender:
         Raises Refusal before anything is sent, and ClientError at any time.
         """
         call = Call(self._publisher, self._options[topic], InLoop(), LIMIT_S)
-        # If the largest record fits, the others need no check, which saves a tenth of their cost.
-        largest = None if places is not None else _largest_of(records)
-        may_misfit = largest is None or await call.check([largest])
+        may_misfit = True
+        # Outside an envelope, all records have the same headers, and all have a key or none has.
+        if 1 < len(records) <= PART_RECORDS_MAX and places is None and records[0].key is None:
+            # Each of these two shortcuts saves about a tenth of the CPU time for 100 records.
+            call.trust_kept_layout()
+            may_misfit = await call.check([_largest_of(records)]) is not None
         if may_misfit and (misfit := await call.check(records)):
             raise _refusal_of(misfit.error.code, f"record {misfit.position + 1}: {misfit.error}")
         part_length = min(PART_RECORDS_MAX, 1 + len(records) * PART_BYTES // size_bytes)
@@ -56,13 +59,7 @@ class Sender:
                 places += zip(delivery.partitions, delivery.offsets, strict=True)
 
 
-def _largest_of(records: Sequence[Record]) -> Record | None:
-    """Return the largest of several records without keys, or else None.
-
-    Outside an envelope, all records have the same headers, and all have a key or none has.
-    """
-    if not 1 < len(records) <= PART_RECORDS_MAX or records[0].key is not None:
-        return None
+def _largest_of(records: Sequence[Record]) -> Record:
     lengths = [len(record.value or b"") for record in records]
     return records[lengths.index(max(lengths))]
 

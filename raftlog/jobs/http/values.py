@@ -67,8 +67,9 @@ def common_json_values(text: bytes) -> list[bytes] | None:
                     return None
     except (ValueError, RecursionError):
         return None
+    deep_bytes_min = 2 * DEPTH_MAX
     for value in values:
-        if len(value) >= 2 * DEPTH_MAX and value.count(b"[") + value.count(b"{") >= DEPTH_MAX:
+        if len(value) >= deep_bytes_min and value.count(b"[") + value.count(b"{") >= DEPTH_MAX:
             return None
     return values
 

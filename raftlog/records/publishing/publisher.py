@@ -102,6 +102,13 @@ class Call:
     def restart_limit(self) -> None:
         self.deadline_s = monotonic_s() + (self._limit_s or math.inf)
 
+    def trust_kept_layout(self) -> None:
+        """Spare a list without keys its request for metadata.
+
+        If the topic was recreated with fewer partitions, a part of the list may then fail.
+        """
+        self._is_topic_current = True
+
     async def topic(self) -> Topic:
         """Return the topic, whose layout may be older than the call."""
         return self._topic or await self.current_topic()

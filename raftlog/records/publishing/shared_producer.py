@@ -387,9 +387,10 @@ class SharedProducer:
             delivery.unanswered.clear()
         produce = self._producer.produce
         topic = delivery.topic.name
+        refused_in = delivery.refused_in
         for index in sorted(delivery.unanswered):
             record = delivery.records[index]
-            partition = delivery.refused_in.get(index, record.partition)
+            partition = refused_in.get(index, record.partition) if refused_in else record.partition
             report = delivery.reports[index].__setitem__
             try:
                 if not (record.timestamp_ms or record.headers):  # Keywords make the call slower.
