@@ -535,7 +535,7 @@ class Cluster:
         Raises:
             GroupIdNotFound: The group does not exist.
         """
-        return sum(self.call(self._inspector.lags(group)).values())
+        return self.call(self._inspector.lag(group))
 
     def wait_until_consumed(self, group: str, *, timeout: float = 30) -> None:
         """Wait until a group has committed the offsets of all records in its topics.

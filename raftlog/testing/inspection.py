@@ -208,6 +208,21 @@ class Inspector:
             for place, value in sorted(shard.offsets.of_group(group).items())
         }
 
+    async def lag(self, group: GroupId) -> int:
+        """Add up `lags`, except where an ordered worker waits. Raises GroupIdNotFound."""
+        # Simulations import this module, and must not depend on the tools.
+        from raftlog.admin.group_lag import waiting_records
+        from raftlog.admin.queries.groups import Commit
+
+        lags = await self.lags(group)
+        shard = await self._shard(group)
+        commits = {
+            TopicPartition(*place): Commit(value.offset, value.metadata)
+            for place, value in shard.offsets.of_group(group).items()
+        }
+        waiting = waiting_records(commits)
+        return sum(lag for place, lag in lags.items() if place not in waiting)
+
     async def lags(self, group: GroupId) -> dict[TopicPartition, int]:
         """Return a group's lag for each partition that it subscribes to or has an offset for.
 
@@ -266,7 +281,7 @@ class Inspector:
         return records
 
     async def wait_until_consumed(self, group: GroupId, *, timeout: float) -> None:
-        """Wait until a group has no lag.
+        """Wait until a group has no lag, and no ordered worker waits for a record's time.
 
         The group need not exist yet. Raises TimeoutError.
         """

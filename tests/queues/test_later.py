@@ -150,6 +150,9 @@ def test_an_ordered_wait_is_no_lag_and_warns_of_retention(
     group = admin.describe_group("row")
     assert (group.lag, group.waiting) == (0, 2)
     assert [each.lag for each in admin.list_groups() if each.name == "row"] == [0]
+    assert cluster.lag("row") == 0
+    with pytest.raises(TimeoutError, match="has not consumed: 2 of"):
+        cluster.wait_until_consumed("row", timeout=0.2)
     (command,) = risks(admin, "row")
     assert re.search(r"retention.ms=\d+ --config retention.bytes=-1", command)
     follow(cluster, caplog.text)
@@ -179,6 +182,42 @@ def test_retention_of_stored_jobs_is_reported_before_and_after_a_loss(
     assert is_loss_found()
     follow(cluster, caplog.text)
     eventually(lambda: not risks(admin, "cut"), ignoring=AssertionError)
+
+
+def test_doctor_shows_due_jobs_that_were_deleted(cluster: Cluster, admin: Admin) -> None:
+    def losses() -> list[str]:
+        return [each.text for each in admin.diagnose() if "group ripe has lost" in each.text]
+
+    def block(_: object) -> None:
+        busy.set()
+        released.wait(WAIT_S)
+
+    def lose_two() -> None:
+        admin.produce(due, ["lost"] * 2)
+        admin.delete_records((due, 0), before_offset=cluster.records(due)[-1].offset + 1)
+
+    busy = threading.Event()
+    released = threading.Event()
+    due = "retry.ripe.__due.ripe"
+    cluster.create_topic("ripe")
+    admin.produce("ripe", [Record("late", not_before=DAY)])
+    assert drain(cluster, "ripe") == []
+    admin.produce(due, ["first"])
+    assert drain(cluster, "ripe") == [b"first"]
+    lose_two()
+    assert losses() == ["group ripe has lost up to 2 jobs"]
+
+    admin.produce(due, ["kept"])
+    assert drain(cluster, "ripe") == [b"kept"]
+    assert losses() == ["group ripe has lost up to 2 jobs"]
+
+    admin.produce("ripe", ["long"])
+    with working(cluster.bootstrap_servers, "ripe", block):
+        assert busy.wait(WAIT_S)
+        lose_two()
+        found = losses()
+        released.set()
+    assert f"group ripe has lost 2 records of partition {due}-0" in found
 
 
 def waiting_positions(admin: Admin, group: str) -> list[ShareOffset]:
