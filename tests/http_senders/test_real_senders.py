@@ -11,7 +11,9 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from datetime import UTC, datetime
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,7 +21,7 @@ import pytest
 
 from raftlog.local.processes import start_process, stop_processes
 from raftlog.testing import Cluster
-from tests.http_senders.servers import HttpServer, post
+from tests.http_senders.servers import HOST, HttpServer, post
 from tests.in_process import run_here
 from tests.waiting import WAIT_S
 
@@ -101,6 +103,12 @@ def test_curl(
     answer = curl(server.url_of("curl"), *arguments.split(), stdin=stdin)
     assert answer == {"records": len(values)}
     assert [record.value for record in cluster.records("curl")[first:]] == values
+
+
+def test_a_load_balancer_asks_with_head(server: HttpServer) -> None:
+    with closing(HTTPConnection(HOST, server.port, timeout=WAIT_S)) as connection:
+        connection.request("HEAD", "/health")
+        assert connection.getresponse().status == 200
 
 
 @needs_curl
