@@ -135,9 +135,10 @@ class Application:
 
         body = await _read_body(request, ticket, receive)
         now_s = time.time()
-        records = splitter.common_records(request, body) or await ticket.run(
-            splitter.records(request, body, now_s=now_s, reserve=ticket.reserve)
-        )
+        records = splitter.common_records(request, body)
+        if records is None:
+            steps = splitter.records(request, body, now_s=now_s, reserve=ticket.reserve)
+            records = await ticket.run(steps)
         del body  # The records have their own copies.
         size_bytes = ticket.size_bytes + RECORD_BYTES * len(records)
         sent_count = min(len(records), PART_RECORDS_MAX)
