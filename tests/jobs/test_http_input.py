@@ -34,6 +34,7 @@ from raftlog.local.ports import free_ports
 from raftlog.local.security.authority import Authority
 from raftlog.pipeline.problems import Cause
 from raftlog.pipeline.status import is_running, read_status
+from raftlog.records.sending.topics import Topics
 from raftlog.registry import records
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -127,17 +128,68 @@ def test_an_offer_of_http_2_keeps_the_body(cluster: Cluster, client: Client) -> 
     assert values(cluster, "shared").count(b"java") == 1
 
 
+def test_a_short_content_length_makes_no_cut_record(cluster: Cluster, client: Client) -> None:
+    text = "12 € a month"
+    for header in ("Connection: keep-alive", "Connection: close"):
+        assert client.ask(client.head(len(text), header) + text.encode()) == 400
+        assert client.ask(client.head(2, header) + b"ab\r\n") == 200
+    assert text.encode()[: len(text)] not in values(cluster, "shared")
+
+
 def test_bytes_after_a_written_request_do_not_make_it_a_400(client: Client) -> None:
-    assert client.ask(client.head(2) + b"ab\0\0") == 200
+    send = sending.Sender.send
+
+    async def send_amid_garbage(*arguments: Any) -> None:
+        connection.sendall(b"\0\0")
+        await send(*arguments)
+
+    with (
+        mock.patch.object(sending.Sender, "send", send_amid_garbage),
+        client.connect() as connection,
+    ):
+        connection.sendall(client.head(2) + b"ab")
+        assert status_from(connection) == 200
     assert client.ask(b"\0\0") == 400
 
 
 def test_a_sender_that_closes_still_gets_an_early_refusal(client: Client) -> None:
-    assert client.post(bytes(17 * 2**20), "Connection: close") == 413
+    assert client.post(bytes(17 * 2**20), "Connection: TE, close") == 413
+
+
+def test_an_idle_connection_keeps_no_refused_body(cluster: Cluster) -> None:
+    client = Client("refused")
+    with serving(cluster, client) as served, client.connect() as connection:
+        connection.sendall(client.head(200_000, "Origin: null") + bytes(200_000))
+        assert status_from(connection) == 403
+        (protocol,) = served._server.server_state.connections
+        eventually(lambda: not protocol.cycle.body)
+        connection.sendall(client.head(1) + b"a")
+        assert status_from(connection) == 200
+
+
+def test_a_request_that_never_fits_is_413(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(in_flight, "LARGE_BYTES_MAX", 150_000)
+    assert client.post(bytes(200_000)) == 413
+
+
+@pytest.mark.parametrize("key_field", [None, "id"])
+def test_requests_share_only_a_recent_layout(cluster: Cluster, key_field: str | None) -> None:
+    client = Client("layout")
+    counted = mock.patch.object(Topics, "ask", autospec=True, side_effect=Topics.ask)
+    with serving(cluster, client, key_field=key_field), counted as ask:
+        for age_s_max, count in ((WAIT_S, 1), (0, 3)):
+            ask.reset_mock()
+            with (
+                mock.patch("raftlog.records.publishing.publisher.RECENT_S", age_s_max),
+                mock.patch("raftlog.records.publishing.shared_producer.SLOW_S", WAIT_S),
+            ):
+                assert {client.post(b'{"id":1}{"id":2}') for _ in range(3)} == {200}
+            assert ask.call_count == count
 
 
 def test_heads_are_limited(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     assert client.ask(b"POST / HTTP/1.1\r\nA: ".ljust(connections.HEAD_BYTES_MAX + 1, b"a")) == 400
+    assert client.post(b"a", *["A: b"] * connections.HEADERS_MAX) == 400
     monkeypatch.setattr(connections, "HEAD_S_MAX", 0)
     with client.connect() as silent:
         assert silent.recv(1) == b""

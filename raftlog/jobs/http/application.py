@@ -80,7 +80,7 @@ class Application:
                 headers.append(challenge_for(request))
             if ticket.is_uploading and "expect" in request.headers:
                 headers.append((b"connection", b"close"))  # The body may or may not follow.
-            elif ticket.is_uploading and request.headers.get("connection", "").lower() == "close":
+            elif ticket.is_uploading and _is_last_on_connection(request, scope):
                 await _discard_body(receive)
         headers.append((b"content-type", answer.media_type))
         headers.append((b"content-length", b"%d" % len(answer.body)))
@@ -179,7 +179,8 @@ async def _read_body(request: Request, ticket: Ticket, receive: Receive) -> byte
     while ticket.is_uploading:
         message = await receive()
         if message["type"] != "http.request":
-            raise Refusal(400, "upload", "the sender has disconnected before the end of the body")
+            problem = "the sender has disconnected early, or its Content-Length is wrong"
+            raise Refusal(400, "upload", problem)
         ticket.heard_s = time.monotonic()
         ticket.is_uploading = message["more_body"]
         _check_size(body.tell() + len(message["body"]))
@@ -190,6 +191,11 @@ async def _read_body(request: Request, ticket: Ticket, receive: Receive) -> byte
 def _check_size(size_bytes: int) -> None:
     if size_bytes > BODY_BYTES_MAX:
         raise too_large(f"the body has more than {BODY_BYTES_MAX >> 20} MiB; send smaller batches")
+
+
+def _is_last_on_connection(request: Request, scope: Mapping[str, Any]) -> bool:
+    asks_to_close = "close" in request.headers.get("connection", "").lower()
+    return asks_to_close or scope["http_version"] == "1.0"
 
 
 async def _discard_body(receive: Receive) -> None:

@@ -12,6 +12,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 CONNECTIONS_MAX: Final = 1000
 HEAD_BYTES_MAX: Final = 64 * 1024
+HEADERS_MAX: Final = 200  # A short header takes thirty times its size in memory.
 HEAD_S_MAX: Final = 10.0
 PIPELINED_MAX: Final = 32
 # Longer than any request, and than the minute for which load balancers keep a connection.
@@ -55,6 +56,8 @@ class Connection(HttpToolsProtocol):
             others.discard(quietest)
             quietest.transport.abort()
         super().connection_made(transport)
+        # uvicorn's own parser ignores surplus bytes after `Connection: close`.
+        self.parser = httptools.HttpRequestParser(self)
         self._joined_writes = cast("asyncio.Transport", _JoinedWrites(transport))
         self._heard_s = time.monotonic()
         self.deadline_s = self._heard_s + HEAD_S_MAX
@@ -77,9 +80,10 @@ class Connection(HttpToolsProtocol):
             except httptools.HttpParserUpgrade as upgrade:
                 data = self._without_upgrade() + data[upgrade.args[0] :]
             except httptools.HttpParserError:
-                self._give_up("The request is not valid HTTP/1.1.")
-        if self._head_bytes > HEAD_BYTES_MAX and not self._is_broken:
-            self._give_up(f"The headers have more than {HEAD_BYTES_MAX} bytes.")
+                self._give_up("This is not valid HTTP/1.1. Check that Content-Length counts bytes.")
+        is_too_long = self._head_bytes > HEAD_BYTES_MAX or len(self.headers or ()) > HEADERS_MAX
+        if is_too_long and not self._is_broken:
+            self._give_up(f"Send at most {HEADERS_MAX} headers, in {HEAD_BYTES_MAX} bytes.")
 
     def _without_upgrade(self) -> bytes:
         """Begin the request again, and return its head without the header Upgrade.
@@ -95,10 +99,13 @@ class Connection(HttpToolsProtocol):
 
     def _give_up(self, message: str) -> None:
         self._is_broken = True
-        if self.awaits_answer:  # A 400 would look like the answer to that request.
-            self.shutdown()
-        else:
-            self.send_400_response(message)
+        if self.pipeline or (self.awaits_answer and not self.cycle.body):
+            self.shutdown()  # A 400 would look like the answer to a request that may be written.
+            return
+        if self.cycle is not None:
+            # The application must not get this body. A short Content-Length may have cut it.
+            self.cycle.disconnected = True
+        self.send_400_response(message)
 
     def on_headers_complete(self) -> None:
         self._head_bytes = 0
@@ -118,3 +125,11 @@ class Connection(HttpToolsProtocol):
         self.deadline_s = self._heard_s + IDLE_S_MAX
         if not self.parser.should_upgrade():
             super().on_message_complete()
+
+    def on_response_complete(self) -> None:
+        """Leave out uvicorn's timer for an idle connection, because `deadline_s` costs less."""
+        if self.pipeline:
+            super().on_response_complete()
+        elif not self.transport.is_closing():
+            self.cycle.body = bytearray()  # A refused body would stay until the next request.
+            self.flow.resume_reading()

@@ -7,7 +7,9 @@ import math
 import time
 from typing import Final, TypeVar, cast
 
-from .refusals import Refusal
+from raftlog.slices import SLICE_MS
+
+from .refusals import Refusal, too_large
 from .request import Steps
 
 T = TypeVar("T")
@@ -47,6 +49,8 @@ class InFlight:
 
     def make_room(self, ticket: Ticket) -> None:
         """End slow uploads until the ticket fits. Raises Refusal."""
+        if ticket.size_bytes > LARGE_BYTES_MAX:  # After a 503, the sender would retry for ever.
+            raise too_large("the request alone needs too much memory; send smaller batches")
         limit = BYTES_MAX if ticket.size_bytes <= SMALL_BYTES else LARGE_BYTES_MAX
         slow_s = min(time.monotonic() - SLOW_UPLOAD_S, ticket.started_s)
         while self.size_bytes > limit:
@@ -110,7 +114,10 @@ class Ticket:
                 await asyncio.sleep(0)
             async with self._all.long_work:
                 while True:
-                    next(steps)
+                    # With one tiny step in each turn of a busy loop, the work would never end.
+                    end_s = time.perf_counter() + SLICE_MS / 1000
+                    while time.perf_counter() < end_s:
+                        next(steps)
                     await asyncio.sleep(0)
         except StopIteration as end:
             return cast("T", end.value)

@@ -37,12 +37,12 @@ class Sender:
 
         Raises Refusal before anything is sent, and ClientError at any time.
         """
-        call = Call(self._publisher, self._options[topic], InLoop(), LIMIT_S)
+        options = self._options[topic]
+        call = Call(self._publisher, options, InLoop(), LIMIT_S, trusts_recent_layout=True)
         may_misfit = True
         # Outside an envelope, all records have the same headers, and all have a key or none has.
         if 1 < len(records) <= PART_RECORDS_MAX and places is None and records[0].key is None:
-            # Each of these two shortcuts saves about a tenth of the CPU time for 100 records.
-            call.trust_kept_layout()
+            # This shortcut saves about a tenth of the CPU time for 100 records.
             may_misfit = await call.check([_largest_of(records)]) is not None
         if may_misfit and (misfit := await call.check(records)):
             raise _refusal_of(misfit.error.code, f"record {misfit.position + 1}: {misfit.error}")

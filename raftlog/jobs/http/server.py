@@ -7,6 +7,7 @@ import gc
 import ssl
 import threading
 import time
+from asyncio.sslproto import SSLProtocol
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, cast
@@ -28,6 +29,7 @@ TICKS_PER_S: Final = 10
 # With Python's default of 700, collections visit the records in flight again and again, which
 # takes a tenth of the CPU time. Reference counts free them anyway.
 GC_THRESHOLDS: Final = (20_000, 1, 10)
+TLS_BUFFER_BYTES: Final = 32 * 1024  # Without uvloop, each idle connection would hold 256 KiB.
 
 
 class Server(uvicorn.Server):
@@ -60,6 +62,7 @@ class Server(uvicorn.Server):
 
     def _run(self) -> None:
         gc.set_threshold(*GC_THRESHOLDS)
+        SSLProtocol.max_size = TLS_BUFFER_BYTES
         with self._socket, asyncio.Runner(loop_factory=new_fast_loop) as runner:
             runner.run(self.serve([self._socket]))
 

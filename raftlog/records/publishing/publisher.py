@@ -27,7 +27,7 @@ from raftlog.codes import Code
 from raftlog.records.delivery_problems import error_of_kind, why_refused
 from raftlog.records.producing import ProduceOptions
 from raftlog.records.sending.sender import DIAGNOSIS_S_MAX
-from raftlog.records.sending.topics import Topic, Topics
+from raftlog.records.sending.topics import LAYOUT_KEPT_S, Topic, Topics
 from raftlog.records.text.lines import Record
 from raftlog.system.clocks import monotonic_s
 from raftlog.system.descriptors import after_fork
@@ -37,7 +37,7 @@ from .shared_producer import INVALID_DIFFERENT_RECORD, Delivery, SharedProducers
 from .waiting import Waiter
 
 CHECKS_AT_ONCE: Final = 500
-RECENT_S: Final = 1.0  # How long calls share the cause of a refusal, or the layout of a source.
+RECENT_S: Final = 1.0  # How long calls share the cause of a refusal, or a recent layout.
 
 T = TypeVar("T")
 
@@ -81,6 +81,8 @@ class Call:
 
     With `limit_s`, all steps together keep trying for that long. Without it, they wait the
     session's timeout for the cluster, and `options.delivery_timeout_s` for acknowledgements.
+
+    With `trusts_recent_layout`, a layout counts as current for RECENT_S, and is not used later.
     """
 
     def __init__(
@@ -89,6 +91,8 @@ class Call:
         options: ProduceOptions,
         waiter: Waiter,
         limit_s: float | None,
+        *,
+        trusts_recent_layout: bool = False,
     ) -> None:
         self.publisher = publisher
         self.options = options
@@ -96,18 +100,12 @@ class Call:
         self.started_s = monotonic_s()
         self.deadline_s = self.started_s + (limit_s or math.inf)
         self._limit_s = limit_s
-        self._topic = publisher.topics.kept(options.topic, self.started_s)
-        self._is_topic_current = False
+        age_s_max = RECENT_S if trusts_recent_layout else LAYOUT_KEPT_S
+        self._topic = publisher.topics.kept(options.topic, self.started_s, age_s_max=age_s_max)
+        self._is_topic_current = trusts_recent_layout
 
     def restart_limit(self) -> None:
         self.deadline_s = monotonic_s() + (self._limit_s or math.inf)
-
-    def trust_kept_layout(self) -> None:
-        """Spare a list without keys its request for metadata.
-
-        If the topic was recreated with fewer partitions, a part of the list may then fail.
-        """
-        self._is_topic_current = True
 
     async def topic(self) -> Topic:
         """Return the topic, whose layout may be older than the call."""

@@ -93,10 +93,10 @@ class Topics:
         self._brokers = brokers
         self._known: dict[str, _Known] = {}
 
-    def kept(self, name: str, now_s: float) -> Topic | None:
+    def kept(self, name: str, now_s: float, *, age_s_max: float = LAYOUT_KEPT_S) -> Topic | None:
         """Return the last answer, unless there is a reason to doubt it. This never waits."""
         known = self._known.get(name)
-        if known is None or known.asked_s < max(now_s - LAYOUT_KEPT_S, TopicChanges.latest_s):
+        if known is None or known.asked_s < max(now_s - age_s_max, TopicChanges.latest_s):
             return None
         if now_s - known.connected_s > CONNECTION_TRUSTED_S:
             # After a disconnect, the cluster may be down, or another one may have its address.
