@@ -164,7 +164,23 @@ SELECT attrelid, attnum, attname, atttypid, atttypmod, attgenerated, a.xmin::tex
         ) END
         FROM pg_collation c, pg_database d
         WHERE c.oid = attcollation AND datname = current_database()
-    ) AS locale
+    ) AS locale,
+    (
+        SELECT CASE WHEN provider = 'i' OR ctype = 'PG_UNICODE_FAST' THEN 'full'
+            WHEN ctype IN ('C', 'POSIX') THEN 'ascii' END
+        FROM (
+            SELECT oid, collprovider::text, coalesce(to_jsonb(c) ->> 'colllocale', collctype::text)
+            FROM pg_collation c WHERE collname <> 'default'
+            UNION ALL
+            SELECT c.oid, to_jsonb(d) ->> 'datlocprovider',
+                coalesce(to_jsonb(d) ->> 'datlocale', datctype::text)
+            FROM pg_collation c, pg_database d
+            WHERE collname = 'default' AND datname = current_database()
+        ) locales (id, provider, ctype)
+        -- The strings within JSON have the default collation, whose id is 100.
+        WHERE id = CASE WHEN item.oid IN ('json'::regtype, 'jsonb'::regtype) THEN 100::oid
+            ELSE attcollation END
+    ) AS casing
 FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid, LATERAL (
     WITH RECURSIVE layers (oid, depth) AS (
         SELECT t.oid, 0
@@ -236,6 +252,7 @@ class Declaration(NamedTuple):
     item_type: str = ""  # Its type without domains, arrays and sizes.
     labels: tuple[str, ...] = ()  # The values of that type in their order, if it is an enum.
     collation: str = ""  # Empty if it has none, or sorts by code points.
+    casing: str = ""  # See `ColumnDefinition`.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -385,6 +402,7 @@ def _table_of(
                 each.item_type,
                 tuple(each.labels),
                 "" if BY_CODE_POINTS.fullmatch(each.locale or "C") else each.locale,
+                each.casing or "",
             )
             for each in sent
         },

@@ -125,6 +125,7 @@ class Descriptions:
                 base_type=table.declarations[name].item_type,
                 labels=table.declarations[name].labels,
                 collation=table.declarations[name].collation,
+                casing=table.declarations[name].casing,
             )
             for name, oid, modifier in table.columns
             if name not in hidden

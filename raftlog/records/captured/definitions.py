@@ -41,6 +41,8 @@ class ColumnDefinition(Struct, frozen=True):
     base_type: str = ""  # The declared type without domains, arrays and sizes.
     labels: tuple[str, ...] = ()  # The values of that type in their order, if it is an enum.
     collation: str = ""  # The locale by which its text sorts. Empty if it sorts by code points.
+    # How `upper` and `lower` work: only on `ascii`, by Unicode's `full` rules, or else by letter.
+    casing: str = ""
 
 
 class Snapshot(Struct, frozen=True):
