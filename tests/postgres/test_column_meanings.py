@@ -40,7 +40,10 @@ CREATE TABLE t (
     net numeric(10,2), cash money, host inet,
     title text COLLATE "en-x-icu", zoned timetz DEFAULT '10:00+02',
     token uuid DEFAULT 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11', ratio real DEFAULT 0.1,
-    doc jsonb, due date DEFAULT '2026-02-03'
+    doc jsonb, due date DEFAULT '2026-02-03',
+    street text COLLATE "C" DEFAULT 'Éß', city text COLLATE "en-x-icu" DEFAULT 'ßﬁ İ ΩΣ',
+    lane text COLLATE "C.utf8" DEFAULT 'éßẞ', town text COLLATE "tr-x-icu" DEFAULT 'iIİ',
+    weight float8 DEFAULT 2.5, stock int DEFAULT 0, depth real DEFAULT 1234.567, sizes jsonb
 );
 INSERT INTO t VALUES
     (1, 'paid', 'paid', 'a_b', 'Bo@x', 'high', '{high,low}', '{a,b}', '09:00', '10 days',
@@ -49,7 +52,8 @@ INSERT INTO t VALUES
         1000, 250.5, 4.02, 2, '9.0.0.1'),
     (3, 'paid', 'new', NULL, 'al@x', 'mid', '{low}', '{}', '23:00', '240 hours',
         0.125, 8, 1.14, 5, '9.0.0.2');
-UPDATE t SET doc = jsonb_build_object('in', array[1, 2], 'n', id * 4)
+UPDATE t SET doc = jsonb_build_object('in', array[1, 2], 'n', id * 4),
+    sizes = jsonb_build_object('n', round(1.5, id), 'm', round(10, id - 1), 's', '1.0')
 """
 EQUAL = (
     "select id, code, mail, rank, price from {t} order by id desc",
@@ -91,6 +95,15 @@ EQUAL = (
     "select ratio = 0.1, ratio > 0.1, ratio = '0.1', ratio in (0.1, 0.2) from {t}",
     "select concat(id > 1, note is null), 'a' || (id > 1), substr(note, id - 3, 5), "
     "substr(note, length(note) - 4) from {t} order by id",
+    """select sizes = '{{"n":1.5,"m":10,"s":"1.0"}}', sizes = '{{"n":1.5,"m":10,"s":"1"}}', """
+    "sizes->>'s', (sizes->'m') = '10', (doc->'n') = '4.0' from {t} order by id",
+    "select count(*), count(distinct a.sizes) from {t} a join {t} b using (sizes)",
+    "select count(*) from {t} group by doc",
+    "select upper(note), lower(lane), street ilike 'a%', -ratio, round(net, 1)::text, weight / -2, "
+    "weight / id, weight / nullif(stock, 0), weight / greatest(stock, 1), "
+    "case when stock > 0 then weight / stock end from {t} order by id",
+    "select sum(weight) / count(*), sum(weight) / sum(id + 1), max(ratio) from {t}",
+    "select weight / stock from {t} where stock <> 0",
 )
 # PostgreSQL needs these casts, and DuckDB does not.
 AS_TEXT = (
@@ -98,7 +111,7 @@ AS_TEXT = (
     "select rank::text from {t} union all select 'total' order by 1",
     "select case when id = 1 then opens::text else 'closed' end from {t} order by 1",
 )
-MARK = "<|(?<!-)>"
+MARK = "<|(?<!-)(?<!->)>"
 # The column that the warning names, and a query. The warning's spelling replaces the part in <>.
 WARNED = (
     ("id", "select <id / 2> from {t} order by id"),
@@ -128,6 +141,29 @@ WARNED = (
     ("note", "select <substr(note, -1, 3)> from {t} order by id"),
     ("code", "select count(*) from (select <code> from {t} union select 'paid') u"),
     ("doc", "select id from (select id, doc->'n' n from {t}) u order by <n>"),
+    ("street", "select <upper(street)> from {t}"),
+    ("street", "select <lower(trim(street))> from {t}"),
+    ("street", "select <street ilike 'é%'> from {t}"),
+    ("city", "select <upper(city)> from {t}"),
+    ("city", "select <lower(city)> from {t}"),
+    ("lane", "select <upper(lane)> from {t}"),
+    ("town", "select <upper(town)> from {t}"),
+    ("town", "select <lower(town)> from {t}"),
+    ("sizes", "select count(*) from {t} group by <sizes>"),
+    ("sizes", "select count(*) from {t} group by <sizes->'m'>"),
+    ("sizes", "select count(<sizes->>'n'>) from {t}"),
+    ("ratio", "select <ratio * 3> from {t}"),
+    ("ratio", "select (<ratio * depth>)::real::float8 from {t}"),
+    ("ratio", "select avg(<ratio>) from {t}"),
+    ("ratio", "select <ratio>::float8 from {t}"),
+    ("ratio", "select sum(<ratio>) = 0 from {t}"),
+    ("depth", "select <depth>::numeric(9,3) from {t}"),
+    ("weight", "select weight / <(id - 4)> from {t} order by id"),
+    ("weight", "select weight / stock from {t}"),
+    ("due", "select length(<date_trunc('month', due)>::text) = 19 from {t}"),
+    ("due", "select <date_trunc('century', due)>::date from {t}"),
+    ("net", "select <round(net, 4)>::text from {t} order by id"),
+    ("due", "select age(due, date '2020-01-01')::text from {t}"),
     ("note", "select note similar to 'a%' from {t}"),
     ("title", "select min(split_part(title::text, ' ', 1)) from {t}"),
     ("title", "select min(title) from {t}"),
@@ -262,6 +298,21 @@ def test_a_truncated_date_is_warned_of_outside_utc(pipeline: Pipeline) -> None:
     assert is_warned("months_local", "Europe/Berlin")
     assert not is_warned("months_cast", "Europe/Berlin", "::date")
     assert not is_warned("months_utc", "UTC")
+
+
+def test_a_truncated_date_gets_its_zone_as_text_and_as_epoch(pipeline: Pipeline) -> None:
+    pipeline.database.run(SCHEMA)
+    pipeline.capture("t")
+    month = "date_trunc('month', due)"
+    options = ["--latest-rows", pipeline.topic("t"), "--key=id", "--time-zone=Europe/Berlin"]
+
+    def said(target: str, text: str) -> str:
+        return pipeline.command("sql", text, *options, "--into", target, "--until-end")
+
+    assert "::timestamptz" in said("epochs", f"select id, extract(epoch from {month}) n from t")
+    text = f"select id, extract(epoch from {month}) n, {month}::text began from t"
+    assert "PostgreSQL" not in said("zoned", text.replace(month, f"{month}::timestamptz"))
+    assert "equal" in pipeline.command("jobs", "verify", "zoned", "--query", text)
 
 
 def test_a_lookup_ignores_padding_and_case(pipeline: Pipeline) -> None:

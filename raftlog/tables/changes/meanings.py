@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
 import pyarrow as pa
@@ -16,11 +16,16 @@ from raftlog.records.schemas.declared_types import ITEM, Place
 from ..usual_types import UsualType
 from . import kinds
 from .layout import ChangeLayout
+from .letter_case import CaseRule, case_rules_for, has_match
 from .open_decimals import is_open
 
 OTHER: Final = "other"  # A type that is held as text, and whose rules DuckDB does not have.
 UNSORTABLE: Final = (OTHER, "jsonb", "inet", "cidr", "macaddr")  # DuckDB lacks their order.
 LIKE_TEXT: Final = ("text", "varchar", "uuid")
+TRAILING_ZERO: Final = r"(^|[ \[])-?\d+\.\d*0($|[,\]}])"  # As PostgreSQL prints a `jsonb`.
+KEY_WITH_ZERO: Final = r'"(?P<key>[^"]*)": -?\d+\.\d+0[\]}]*$'
+KEYS_WITH_ZEROS_MAX: Final = 1000  # For each column. Keys may be data, such as ids.
+DOCUMENTS_AT_ONCE: Final = 10_000  # Splitting them makes a copy.
 NAMES: Final = {
     **dict.fromkeys(kinds.INTEGER_DIGITS, "integer"),
     **dict.fromkeys(kinds.FLOATS, "double"),
@@ -54,6 +59,13 @@ class Meaning(UsualType):
     has_nulls: bool = False
     is_bigint: bool = False  # Unlike that of smaller integers, its sum is a `numeric`.
     is_real: bool = False  # A `real` is held as the double with the same decimal digits.
+    is_narrowed: bool = False  # True for a `real` that the query has cast back to four bytes.
+    is_positive: bool = False  # True if all values so far are above zero.
+    lacks_decimals: bool = False  # True if it was rounded to more decimals than its type has.
+    has_trailing_zeros: bool = False  # True for a `jsonb` that has had a number such as 1.50.
+    keys_with_zeros: frozenset[str] = frozenset()  # The keys of these numbers, at any depth.
+    written: str = ""  # The SQL of a part of such a `jsonb`, for warnings.
+    case_rules: frozenset[CaseRule] = frozenset()  # For the letters that its texts have had.
 
 
 Meanings: TypeAlias = Mapping[Place, Meaning]
@@ -80,6 +92,15 @@ def meanings_of(
         meaning.is_real = base == "real"
         meaning.is_bigint = base == kinds.BIGINT
         meaning.is_text = values.type == pa.string() and meaning.name not in LIKE_TEXT
+        if values.type == pa.string():
+            meaning.case_rules = before.case_rules | case_rules_for(source, values)
+            if meaning.name == "jsonb":
+                had_zeros = before.has_trailing_zeros
+                meaning.has_trailing_zeros = had_zeros or has_match(values, TRAILING_ZERO)
+            if meaning.has_trailing_zeros:
+                meaning.keys_with_zeros = _keys_with_zeros(values, before.keys_with_zeros)
+        elif before.is_positive or place not in earlier:
+            meaning.is_positive = _are_positive(values)
         if pa.types.is_decimal(values.type):
             meaning.is_padded = is_open(column)
             scale = values.type.scale
@@ -91,6 +112,33 @@ def meanings_of(
             meaning.new_labels = tuple(sorted(seen.difference(meaning.labels)))
         found[place] = meaning
     return found
+
+
+def relevant_to(query: str, meaning: Meaning) -> Meaning:
+    """Leave out the facts about values that this query can't need. A change of one is costly."""
+    if "/" not in query:
+        meaning = replace(meaning, is_positive=False)
+    if not any(word in query.lower() for word in ("upper", "lower", "ilike")):
+        meaning = replace(meaning, case_rules=frozenset())
+    keys = frozenset(key for key in meaning.keys_with_zeros if key in query)
+    return replace(meaning, keys_with_zeros=keys)
+
+
+def _keys_with_zeros(documents: pa.ChunkedArray, known: frozenset[str]) -> frozenset[str]:
+    for start in range(0, len(documents), DOCUMENTS_AT_ONCE):
+        members = pc.list_flatten(pc.split_pattern(documents.slice(start, DOCUMENTS_AT_ONCE), ", "))
+        members = members.filter(pc.match_substring_regex(members, KEY_WITH_ZERO))
+        keys = pc.struct_field(pc.extract_regex(members, KEY_WITH_ZERO), "key").unique()
+        known = known.union(keys[: KEYS_WITH_ZEROS_MAX - len(known)].to_pylist())
+    return known
+
+
+def _are_positive(values: pa.ChunkedArray) -> bool:
+    checks = (pa.types.is_integer, pa.types.is_floating, pa.types.is_decimal)
+    if not any(check(values.type) for check in checks):
+        return False
+    least = pc.min(values).as_py()
+    return least is None or bool(least > 0)
 
 
 def _name_of(column: ColumnDefinition) -> str:

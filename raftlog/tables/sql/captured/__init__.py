@@ -10,5 +10,6 @@ expressions.py  finds what each expression does with them
 texts.py        compares and converts the types that are held as text
 literals.py     spells compared literals as PostgreSQL prints them
 numbers.py      multiplies numerics, and warns of arithmetic that differs
+floats.py       warns of arithmetic on a `real`, and of dividing by zero
 editor.py       what these share: the syntax trees and the warnings
 """

@@ -37,10 +37,18 @@ def columns_in(found: Iterable[Usual]) -> tuple[str, ...]:
 
 
 def derived(meaning: Meaning, values: Sequence[Value] = ()) -> Usual:
-    """Return the meaning of a result, with the columns and the nulls of its operands."""
-    columns = columns_in(each.usual for each in values)
-    has_nulls = any(each.meaning.has_nulls for each in values)
-    return {(): (replace(meaning, columns=columns, has_nulls=has_nulls),)}
+    """Return the meaning of a result, with the columns of its operands and what they hold."""
+    operands = [each.meaning for each in values]
+    result = replace(
+        meaning,
+        columns=columns_in(each.usual for each in values),
+        has_nulls=any(each.has_nulls for each in operands),
+        is_positive=meaning.is_positive and all(each.is_positive for each in operands),
+        has_trailing_zeros=meaning.name == "jsonb"
+        and any(each.has_trailing_zeros for each in operands),
+        case_rules=frozenset(rule for each in operands for rule in each.case_rules),
+    )
+    return {(): (result,)}
 
 
 def with_nulls(usual: Usual, *, has_nulls: bool = True) -> Usual:
@@ -48,7 +56,8 @@ def with_nulls(usual: Usual, *, has_nulls: bool = True) -> Usual:
 
 
 class Editor:
-    def __init__(self, trees: Trees) -> None:
+    def __init__(self, trees: Trees, *, zone: str) -> None:
+        self.is_utc = zone.removeprefix("Etc/") in ("UTC", "GMT")
         self.trees = trees
         self.warnings: list[str] = []
         self.converted: set[str] = set()  # The names of the columns that have got a conversion.

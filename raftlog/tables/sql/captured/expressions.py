@@ -11,11 +11,18 @@ from typing import Final
 from raftlog.records.schemas.declared_types import ITEM
 
 from ...changes.meanings import Meaning
-from ...query_uses import BY_SECOND_ARGUMENT, Node, constant_of, function_of, operands_of
+from ...query_uses import (
+    BY_SECOND_ARGUMENT,
+    Node,
+    constant_of,
+    function_of,
+    is_cast_to_text,
+    operands_of,
+)
 from ..conversions import EQUAL, OF_WHOLE_LIST, OF_WHOLE_VALUE, PICKING, UNEQUAL
 from ..scopes import Column, Scope, Usual, below, inside, stop_tracing
 from ..tree import expressions_in
-from . import numbers, texts
+from . import floats, numbers, texts
 from .editor import Editor, Value, derived, meaning_of, meanings_in, with_nulls
 
 EQUALITIES: Final = (*EQUAL, *UNEQUAL, "COMPARE_DISTINCT_FROM", "COMPARE_NOT_DISTINCT_FROM")
@@ -36,6 +43,7 @@ KEEPING_SCALE: Final = re.compile(r"[-+%&|]|//|<<|>>|mod|abs|sum|gcd|lcm|generat
 # These can give null although no argument is null.
 GIVING_NULL: Final = re.compile(r"nullif|lag|lead|nth_value|->>|stddev(_samp)?|var(iance|_samp)")
 TRUNCATED_DATE: Final = "truncated date"  # This timestamp has a time zone only in PostgreSQL.
+NO_ZONE: Final = "`date_trunc` of a date has no time zone"
 # The result of a call, by the types of its operands. A quoted literal has the type "".
 RESULTS: Final[Mapping[tuple[str, ...], str]] = {
     ("bool_and", "boolean"): "boolean",
@@ -55,7 +63,7 @@ CAST_NAMES: Final = {
     **dict.fromkeys(("smallint", "integer", "bigint", "int", "int2", "int4", "int8"), "integer"),
     **dict.fromkeys(("varchar", "text"), "text"),
     **{name: name for name in (*texts.TIMES, "date", "timestamp", "double", "boolean")},
-    "float": "double",
+    **dict.fromkeys(("float", "float4", "float8"), "double"),
 }
 CONDITION: Final = re.compile(r"(COMPARE|CONJUNCTION)_\w+|OPERATOR_(NOT|IS_\w+)")
 # PostgreSQL's `substr`, by the number of arguments. A start below 1 lies before the text.
@@ -73,10 +81,17 @@ INTERVAL_PARTS: Final = (
 class Expressions:
     """Edits expressions in place. The methods return the meaning of the edited expression."""
 
-    def __init__(self, editor: Editor, visit_query: Callable[[Node, Scope], list[Column]]) -> None:
+    def __init__(
+        self,
+        editor: Editor,
+        divisions: floats.Divisions,
+        visit_query: Callable[[Node, Scope], list[Column]],
+    ) -> None:
         self._editor = editor
+        self._divisions = divisions
         self._trees = editor.trees
         self._visit_query = visit_query
+        self._cast_operand: Node | None = None  # The latest cast reads its value, not its text.
 
     def compute(self, node: Node, scope: Scope) -> None:
         self.visit(node, scope)
@@ -98,6 +113,8 @@ class Expressions:
             return self._call(node, scope)
         for check in node.get("case_checks") or ():
             self.visit(check["when_expr"], scope)
+        if node["class"] == "CAST" and not is_cast_to_text(node):
+            self._cast_operand = node["child"]
         values = self._values(operands_of(node) or list(expressions_in(node)), scope)
         if kind == "CASE_EXPR":  # PostgreSQL prefers the type of ELSE.
             return self._choice([values[-1], *values[:-1]])
@@ -111,12 +128,15 @@ class Expressions:
         if kind in ("ARRAY_SLICE", "OPERATOR_TRY"):
             return values[0].usual
         if kind == "LAMBDA" and values[0].meaning.name == "jsonb":  # DuckDB parses `->` as this.
-            return with_nulls(derived(Meaning("jsonb"), values))
+            written = self._trees.text_of(node) if values[0].meaning.has_trailing_zeros else ""
+            part = replace(values[0].meaning, is_text=False, written=written)
+            return with_nulls(derived(part, values))
         if kind == "COLLATE":
             return derived(replace(values[0].meaning, collation=""), values)
         if node["class"] == "CAST":
             return self._cast(node, values[0])
         if kind.startswith("COMPARE_"):
+            self._divisions.note_comparison(values)
             texts.compare(self._editor, values, is_ordered=kind not in EQUALITIES)
             is_list = kind.endswith("_IN") and len(values) > 2
             if not is_list:  # PostgreSQL gives the column's type to the items of a list.
@@ -173,11 +193,14 @@ class Expressions:
         meaning = Meaning(CAST_NAMES.get(name, ""))
         if meaning.name == "text":
             meaning.collation = own.collation
+        meaning.is_positive = meaning.name == "double"
         if name == "decimal":
             scale = int(sizes[1] or 0) if len(sizes) > 1 else 0
             meaning = Meaning("numeric", size=scale if sizes else 3)
             if not sizes and (own.name not in numbers.EXACT or own.size > meaning.size):
                 editor.warn([value], "`::numeric` rounds to three decimals", "::numeric(38,12)")
+        elif name in ("float", "float4") and own.is_real:
+            meaning = replace(own, is_narrowed=True)
         elif name == "float":
             editor.warn([value], "`::float` has only seven digits", "::double precision")
         elif meaning.name == "text" and sizes:
@@ -187,6 +210,8 @@ class Expressions:
             editor.wrap(value, texts.INET_AS_TEXT)
         elif meaning.name == "text":
             self._warn_of_printing(value)
+        if own.is_real and not meaning.is_real:
+            floats.warn_of_cast(editor, value, meaning.name)
         texts.as_argument(editor, value)
         return derived(meaning, [value])
 
@@ -194,6 +219,15 @@ class Expressions:
         own = value.meaning
         if own.is_padded or own.name in ("money", "interval", "double"):
             self._editor.warn([value], f"PostgreSQL may write this {own.name} as another text")
+        elif own.lacks_decimals and own.columns:
+            spelling = f"{self._trees.text_of(value.node)}::numeric(38,{own.size})"
+            self._editor.warn([value], "rounding adds no zeros to the text", spelling)
+        else:
+            self._warn_of_zone(value)
+
+    def _warn_of_zone(self, value: Value) -> None:
+        if value.meaning.name == TRUNCATED_DATE and value.meaning.columns:
+            self._editor.warn([value], NO_ZONE, f"{self._trees.text_of(value.node)}::timestamptz")
 
     def _subquery(self, node: Node, scope: Scope) -> Usual:
         query = node["subquery"]["node"]
@@ -222,7 +256,8 @@ class Expressions:
         self._clauses(node, scope)
         values = self._values(operands_of(node), scope)
         if not values:
-            return derived(Meaning("integer")) if COUNTING.fullmatch(function) else {}
+            count = Meaning("integer", is_positive=not node.get("filter"))
+            return derived(count) if COUNTING.fullmatch(function) else {}
         if node.get("distinct") and function == "count":
             texts.compare(editor, values, is_ordered=False)
         elif node.get("distinct") and function in ("list", "array_agg"):
@@ -231,7 +266,11 @@ class Expressions:
         if usual is None:
             values = self._arguments(node, values)
             self._warn_of_call(written, values)
-            usual = derived(self._computed(node, values), values)
+            floats.warn_of_call(editor, function, values)
+            result = floats.completed(self._computed(node, values), function, values)
+            usual = derived(result, values)
+        if function in ("replace", "regexp_replace") and len(values) > 1:
+            usual = texts.after_replacing(usual, values[1])
         if function == "count":
             return with_nulls(usual, has_nulls=False)
         may_be_null = node.get("filter") or GIVING_NULL.fullmatch(function)
@@ -340,6 +379,15 @@ class Expressions:
         first = values[0].meaning
         if function == "/":
             numbers.warn_of_division(editor, values, list(map(text_of, operands_of(written))))
+            self._divisions.note_division(values)
+        elif function == "->>" and written is not self._cast_operand:
+            if constant_of(values[-1].node, "STRING") in first.keys_with_zeros:
+                advice = f"for the same number in both, write `{text_of(written)}::numeric(38,12)`"
+                editor.warn(values, f"`->>` gives 1.5 for 1.50; {advice}")
+        elif function in ("upper", "lower"):
+            texts.warn_of_case(editor, function, values[0])
+        elif function in ("~~*", "!~~*"):
+            texts.warn_of_ilike(editor, values[0], values[-1])
         elif function == "avg" and first.name == "numeric":
             rest = text_of(written).partition("(")[2]
             count = Value(written, derived(Meaning("integer")))
@@ -358,11 +406,24 @@ class Expressions:
         elif function == "regexp_full_match":
             if {"%", "_"} & set(constant_of(values[-1].node, "STRING") or ""):
                 editor.warn(values, "SIMILAR TO has no wildcards; write `.*` for % and `.` for _")
-        elif function == "date_part":
-            part = (constant_of(values[0].node, "STRING") or "").lower().removesuffix("s")
-            if unit := {"second": "0.000001", "millisecond": "0.001"}.get(part):
-                spelling = f"microsecond({text_of(operands_of(written)[-1])}) * {unit}"
-                editor.warn(values, f"the {part}s have no fraction", spelling)
+        elif function in ("date_part", "date_trunc"):
+            self._warn_of_time_part(written, values)
+
+    def _warn_of_time_part(self, written: Node, values: list[Value]) -> None:
+        editor = self._editor
+        part = (constant_of(values[0].node, "STRING") or "").lower().removesuffix("s")
+        time = self._trees.text_of(operands_of(written)[-1])
+        if function_of(written) == "date_trunc":
+            years = {"century": 100, "millennium": 1000}.get(part)
+            if years and values[-1].meaning.name != "interval":
+                spelling = (
+                    f"(date_trunc('year', {time}) - to_years((year({time})::int - 1) % {years}))"
+                )
+                editor.warn(values, f"a {part} begins in 2000, and not in 2001", spelling)
+        elif unit := {"second": "0.000001", "millisecond": "0.001"}.get(part):
+            editor.warn(values, f"the {part}s have no fraction", f"microsecond({time}) * {unit}")
+        elif part == "epoch" and not editor.is_utc:
+            self._warn_of_zone(values[-1])
 
     def _computed(self, node: Node, values: list[Value]) -> Meaning:
         """Edit arithmetic, and return the meaning of a call's result."""
@@ -375,7 +436,7 @@ class Expressions:
             if result == "date" and meanings[1].columns and values[1].node["class"] != "CAST":
                 self._editor.wrap(values[1], "_0::int")  # DuckDB adds no bigint to a date.
             return Meaning(result)
-        if function in ("*", "/") and "interval" in names:
+        if function == "age" or (function in ("*", "/") and "interval" in names):
             return Meaning("interval")
         if function == "avg" and names == ["integer"]:
             return Meaning(MEAN)
@@ -405,7 +466,10 @@ class Expressions:
             return numbers.common_number(meanings)
         if function in ROUNDING and names[0] == "numeric":
             digits = constant_of(values[1].node, "INTEGER") if len(values) > 1 else "0"
-            return Meaning("numeric", size=max(int(digits), 0)) if digits else meanings[0]
+            if not digits:
+                return meanings[0]
+            lacks_decimals = int(digits) > meanings[0].size and not meanings[0].is_padded
+            return Meaning("numeric", size=max(int(digits), 0), lacks_decimals=lacks_decimals)
         return Meaning("")
 
     def _substring(self, node: Node, values: list[Value]) -> None:
@@ -437,9 +501,10 @@ def _is_untyped(node: Node) -> bool:
 
 
 def _constant(node: Node) -> Usual:
+    is_positive = (floats.number_in(node) or 0) > 0
     if constant_of(node, "INTEGER"):
-        return derived(Meaning("integer"))
+        return derived(Meaning("integer", is_positive=is_positive))
     if found := re.fullmatch(r"-?[0-9]*\.([0-9]*)", constant_of(node, "NUMERIC") or ""):
-        return derived(Meaning("numeric", size=len(found[1])))
+        return derived(Meaning("numeric", size=len(found[1]), is_positive=is_positive))
     is_null = constant_of(node, "NULL_LITERAL") is not None
     return with_nulls(derived(Meaning(""))) if is_null else {}

@@ -18,7 +18,8 @@ from ..tracing import Tracer
 from ..tree import Trees
 from . import numbers, texts
 from .editor import Editor, Value, columns_in, derived, meaning_of, meanings_in, with_nulls
-from .expressions import TRUNCATED_DATE, Expressions
+from .expressions import NO_ZONE, TRUNCATED_DATE, Expressions
+from .floats import Divisions
 
 
 class Captured(NamedTuple):
@@ -73,16 +74,19 @@ def _traced(
     meanings = {name.lower(): each for name, each in captured.meanings.items()}
     special = {at[0] for table in meanings.values() for at, each in table.items() if each.is_text}
     lost: set[str] = set()
+    ((zone,),) = database.execute("select current_setting('TimeZone')").fetchall()
     while True:
         columns = {}
         for name, table in tables.items():
             kept = {at: each for at, each in meanings.get(name, {}).items() if at[0] not in lost}
             columns[name] = columns_of([each.name for each in table], kept)
-        editor = Editor(Trees(database))
+        editor = Editor(Trees(database), zone=zone)
+        divisions = Divisions(editor)
         query = editor.trees.query(text)
         try:
-            for result in _Tracer(database, editor).query(query, Scope(columns)):
-                _warn_of_zone(database, editor, Value(query, result.usual))
+            for result in _Tracer(database, editor, divisions).query(query, Scope(columns)):
+                _warn_of_zone(editor, Value(query, result.usual))
+            divisions.warn()
         except Untraceable as problem:
             if names := set(columns_in([{(): tuple(problem.sources)}])) - lost:
                 lost |= names
@@ -94,15 +98,13 @@ def _traced(
         return editor, editor.trees.text_of_query(query) if editor.converted else text
 
 
-def _warn_of_zone(database: Any, editor: Editor, result: Value) -> None:
-    """Only a result needs this warning. Within a query, DuckDB takes the value as local time."""
+def _warn_of_zone(editor: Editor, result: Value) -> None:
+    """Warn of a result. In a comparison, DuckDB takes the value as local time."""
     if result.meaning.name != TRUNCATED_DATE or not result.meaning.columns:
         return
-    ((zone,),) = database.execute("select current_setting('TimeZone')").fetchall()
-    if zone.removeprefix("Etc/") not in ("UTC", "GMT"):
-        problem = "`date_trunc` of a date has no time zone"
+    if not editor.is_utc:
         advice = "add `::date` for the day, or `::timestamptz` for PostgreSQL's answer"
-        editor.warn([result], f"{problem}; {advice}")
+        editor.warn([result], f"{NO_ZONE}; {advice}")
 
 
 def _unconverted(columns: set[str]) -> str:
@@ -113,10 +115,10 @@ def _unconverted(columns: set[str]) -> str:
 
 
 class _Tracer(Tracer):
-    def __init__(self, database: Any, editor: Editor) -> None:
+    def __init__(self, database: Any, editor: Editor, divisions: Divisions) -> None:
         super().__init__(database, editor.trees, may_bind=False)
         self._editor = editor
-        self._conversions = Expressions(editor, self.query)
+        self._conversions = Expressions(editor, divisions, self.query)
 
     def _groups(self, node: Node, selected: list[Column], scope: Scope) -> None:
         keys = list(node["group_expressions"])

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from ...changes.meanings import UNSORTABLE, Meaning
+from ...changes.letter_case import ASCII_LOWER, ASCII_UPPER
+from ...changes.meanings import TRAILING_ZERO, UNSORTABLE, Meaning
 from ...query_uses import constant_of
+from ..scopes import Usual
 from ..text import quoted_string
 from . import literals
-from .editor import Editor, Value, derived, meanings_in
+from .editor import Editor, Value, derived, meaning_of, meanings_in
 
 TIMES: Final = ("time", "timetz", "interval")
 TEMPLATES: Final = {
@@ -27,6 +30,9 @@ TEMPLATES: Final = {
 INET_AS_TEXT: Final = "_0 || if(contains(_0, '/'), '', if(contains(_0, ':'), '/128', '/32'))"
 # Equal values of these types can have several spellings. The expressions give them one.
 GROUP_KEYS: Final = {"citext": "lower({})", "interval": "extract(epoch from {})"}
+# The first alternative keeps the strings of a JSON text as they are.
+ZEROS: Final = r'("(?:[^"\\]|\\.)*")|\.0+\b|(\.\d*[1-9])0+\b'
+WITHOUT_ZEROS: Final = rf"regexp_replace({{}}::text, '{ZEROS}', '\1\2', 'g')"
 
 
 def key_of(meaning: Meaning) -> str:
@@ -41,6 +47,8 @@ def key_of(meaning: Meaning) -> str:
 
 def needs_keys(meanings: Sequence[Meaning]) -> bool:
     """True if equal values of these columns may have different texts."""
+    if any(each.has_trailing_zeros for each in meanings):
+        return True
     names = {each.name for each in meanings if each.is_text} & TEMPLATES.keys()
     are_alike = len({(each.name, each.size, each.is_text) for each in meanings}) == 1
     are_alike &= not any(each.is_uneven for each in meanings)
@@ -75,11 +83,15 @@ def compare(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> Non
     warn_of_text(editor, values, is_ordered=is_ordered)
     names = {each.name for each in meanings}
     literals.respell(editor, values)
+    has_zeros = "jsonb" in names and any(map(_has_trailing_zeros, values))
     if any(each.name == "jsonb" and not each.is_text for each in meanings):
         # DuckDB's `->` leaves out the spaces that PostgreSQL prints.
         for value in values:
             if value.meaning.is_text or " " in (constant_of(value.node, "STRING") or ""):
                 editor.replace(value.node, "json(_0)", value, *values)
+    if has_zeros and not is_ordered:
+        for value in values:
+            editor.replace(value.node, WITHOUT_ZEROS.format("_0"), value, *values)
     own = next((each for each in meanings if key_of(each) != "_0"), None)
     if own is None or not (is_ordered or needs_keys(meanings)):
         return
@@ -92,6 +104,40 @@ def compare(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> Non
             as_argument(editor, value)
         else:
             editor.wrap(value, key_of(own))
+
+
+def _has_trailing_zeros(value: Value) -> bool:
+    literal = constant_of(value.node, "STRING") or ""
+    return value.meaning.has_trailing_zeros or bool(re.search(TRAILING_ZERO, literal))
+
+
+def warn_of_case(editor: Editor, function: str, value: Value) -> None:
+    """Warn of `upper` or `lower`, if the text has a letter that PostgreSQL treats differently."""
+    problem = f"`{function}` changes some letters differently from the database's locale"
+    if rules := sorted(each for each in value.meaning.case_rules if each.function == function):
+        text = editor.trees.text_of(value.node) + "::text" * value.meaning.is_text
+        for rule in rules:
+            text = rule.argument.format(text)
+        call = next((each.call for each in rules if each.call), f"{function}({{}})")
+        editor.warn([value], problem, call.format(text))
+    elif function == "upper" and "ß" in (constant_of(value.node, "STRING") or ""):
+        editor.warn([value], f"{problem}, such as ß; write the literal in capitals")
+
+
+def warn_of_ilike(editor: Editor, text: Value, pattern: Value) -> None:
+    is_c_locale = any(each.call in (ASCII_LOWER, ASCII_UPPER) for each in text.meaning.case_rules)
+    literal = constant_of(pattern.node, "STRING") or ""
+    if is_c_locale and (pattern.meaning.case_rules or not literal.isascii()):
+        sides = (ASCII_LOWER.format(editor.trees.text_of(each.node)) for each in (text, pattern))
+        editor.warn([text], "ILIKE also ignores the case beyond ASCII", " like ".join(sides))
+
+
+def after_replacing(usual: Usual, searched: Value) -> Usual:
+    """Return the meaning of a text that no longer has the searched letters."""
+    meaning = meaning_of(usual)
+    pattern = constant_of(searched.node, "STRING")
+    rules = frozenset(each for each in meaning.case_rules if each.pattern != pattern)
+    return {(): (replace(meaning, case_rules=rules),)}
 
 
 def as_argument(editor: Editor, value: Value) -> Value:
@@ -137,6 +183,10 @@ def warn_of_groups(editor: Editor, value: Value) -> None:
         if meaning.is_uneven:
             problem = "a padded value differs from the same literal"
             editor.warn([value], problem, f"{meaning.columns[0]}::text")
+        elif meaning.has_trailing_zeros:
+            problem = "equal numbers in JSON stay apart if their decimals differ"
+            key = meaning.written or meaning.columns[0]
+            editor.warn([value], problem, WITHOUT_ZEROS.format(key))
         elif meaning.is_text and meaning.name in GROUP_KEYS:
             problem = f"equal values of {meaning.name} stay apart if their spelling differs"
             spelling = GROUP_KEYS[meaning.name].format(meaning.columns[0])
