@@ -13,6 +13,9 @@ from typing import Final, NamedTuple
 
 from .links import Difference
 
+# A figure of a view that can't compute its result, and therefore commits nothing.
+KEEPS_LAST_ROWS: Final = "keeps_last_rows"
+
 
 class Level(StrEnum):
     """A problem does harm now, or will after one more failure.
@@ -189,7 +192,9 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
         Form.FAILURE, "It has reached a limit for memory, files or connections. Raise that limit."
     ),
     Cause.DIFFERS: _problem(
-        Form.DIFFERENCE, "A target is not equal to its source, even when the job has caught up."
+        Form.DIFFERENCE,
+        "A target is not equal to its source, even when the job has caught up.",
+        KEEPS_LAST_ROWS,
     ),
     Cause.BAD_RECORDS: _problem(
         Form.DIFFERENCE, "Bad records are open until they are retried or dismissed.", "records"

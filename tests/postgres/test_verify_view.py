@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.client.session import Session
+from raftlog.jobs.runtime.removal import is_running
 from raftlog.jobs.verify.view_answer import answer_to
+from tests.waiting import eventually
 
 from .captures import Pipeline
 
@@ -44,6 +50,27 @@ def test_a_view_is_compared_with_the_answer_to_its_text(pipeline: Pipeline, tmp_
     assert "PostgreSQL refuses" in verify("--query", QUERY.format("//"), status=2)
     assert "equal" in verify("--query", QUERY.format("* 1.0 /"), status=0)
     assert "one SELECT" in verify("--query", f"{text}; select 1", status=2)
+
+
+def test_a_view_with_a_duplicate_key_is_not_awaited(pipeline: Pipeline) -> None:
+    pipeline.database.run(
+        "CREATE TABLE bills (id int PRIMARY KEY, who text)", "INSERT INTO bills VALUES (1, 'a')"
+    )
+    pipeline.capture("bills")
+    name = f"{pipeline.database.name}_view"
+    text = "select who, id from bills"
+    words = ["sql", text, "--latest-rows", pipeline.topic("bills"), "--key=who", "--into", name]
+    pipeline.command(*words, "--until-end")
+    pipeline.database.run("INSERT INTO bills VALUES (2, 'a')")
+    command = [sys.executable, "-m", "raftlog_cli", "-b", pipeline.servers, *words]
+    with pipeline.running("bills"), subprocess.Popen(command) as view:
+        try:
+            with Brokers(Session(pipeline.servers, timeout_s=30)) as brokers:
+                eventually(lambda: is_running(brokers, name))
+            printed = pipeline.command("jobs", "verify", name, "--query", text, status=1)
+        finally:
+            view.terminate()
+    assert "two rows have the same key" in " ".join(printed.split())
 
 
 def test_the_text_is_one_query_that_only_reads_for_a_limited_time(pipeline: Pipeline) -> None:

@@ -11,6 +11,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.jobs.capture.pgoutput import Lsn
 from raftlog.jobs.runtime.removal import is_running
+from raftlog.pipeline.problems import KEEPS_LAST_ROWS
 from raftlog.pipeline.reports import JobStatus
 from raftlog.pipeline.status import read_status
 from raftlog.tables.client import TableClient
@@ -107,6 +108,9 @@ def why_not_working(name: str, status: JobStatus | None) -> str | None:
     if status.state == "stopped" and status.kind == "sql":
         describe = shell_command("raftlog", "jobs", "describe", name)
         return f"the job {name} has stopped; see `{describe}`"
+    for problem in status.problems:
+        if KEEPS_LAST_ROWS in problem.figures:
+            return f"the job {name} reports: {problem.detail}"
     return None
 
 
