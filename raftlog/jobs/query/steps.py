@@ -28,7 +28,7 @@ from raftlog.jobs.runtime.work import (
     WorkReport,
 )
 from raftlog.pipeline.bad_records import BadRecords
-from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.problems import KEEPS_LAST_ROWS, Cause, Problem
 from raftlog.records.reading.reader import Events
 from raftlog.tables.client import TableClient
 from raftlog.tables.last_records import last_records_of
@@ -176,9 +176,10 @@ class ContinuousQuery:
         if self._output.time_problem:
             problems.append(self._output.time_problem)
         reasons = list(self._lookups.problems) if self._lookups else []
-        if self._view and self._view.problem:
-            reasons.append(self._view.problem)
         problems += [Problem(Cause.DIFFERS, target, reason) for reason in reasons if target]
+        if target and self._view and self._view.problem:
+            figures = {KEEPS_LAST_ROWS: 1}
+            problems.append(Problem(Cause.DIFFERS, target, self._view.problem, figures=figures))
         problems += [each for watch in self._fields.values() for each in watch.problems]
         awaited = self._view.awaited_table if self._view else None
         notes = [f"it waits for the first record of {awaited}"] if awaited else []
