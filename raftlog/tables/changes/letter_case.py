@@ -56,6 +56,9 @@ def case_rules_for(column: ColumnDefinition, texts: pa.ChunkedArray) -> frozense
         rules = [*TURKISH, *(each for each in rules if each.pattern != "İ")]
     else:
         texts = texts.filter(pc.invert(pc.string_is_ascii(texts)))
+    if len(texts) and len(rules) > 2:  # One pass is cheaper than one for each rule.
+        any_rule = "|".join(each.pattern for each in rules)
+        texts = texts.filter(pc.match_substring_regex(texts, any_rule))
     return frozenset(each for each in rules if has_match(texts, each.pattern))
 
 
