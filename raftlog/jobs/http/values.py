@@ -12,12 +12,11 @@ from raftlog.records.text.lines import MISSING, field_of
 from raftlog.text import exact_json
 
 from .json_cursor import CLOSING, DEPTH_MAX, VALUE_WORK, WINDOW_BYTES, JsonCursor, NotJson
-from .refusals import bad_body, too_large
+from .refusals import too_large
 from .request import STEP_BYTES, Steps
 
 RECORDS_MAX: Final = 100_000
 SMALL_BYTES: Final = 32 * 1024  # A text of this size is parsed in one step.
-GZIP_START: Final = b"\x1f\x8b\x08"
 DOCUMENTS: Final = msgspec.json.Decoder(msgspec.Raw)
 ELEMENTS: Final = msgspec.json.Decoder(list[msgspec.Raw])
 
@@ -77,8 +76,6 @@ def common_json_values(text: bytes) -> list[bytes] | None:
 
 def lines(text: bytes) -> Steps[list[bytes]]:
     """Return the lines that are not blank, without their ends. Raises Refusal."""
-    if text.startswith(GZIP_START):  # Nobody could unpack it again from its lines.
-        raise bad_body("the lines are compressed; add the header `Content-Encoding: gzip`")
     values = []
     work = 0
     for line in io.BytesIO(text):

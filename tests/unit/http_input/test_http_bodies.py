@@ -117,12 +117,6 @@ def test_lines() -> None:
     assert "none or lines" in refusal(body, request_of(JSON, b"split=line"))
 
 
-def test_compressed_bytes_are_not_cut_into_lines() -> None:
-    body = gzip.compress(b"a\nb")
-    assert "Content-Encoding: gzip" in refusal(body, request_of("application/x-ndjson"))
-    assert split(body, "application/x-ndjson", content_encoding="gzip") == [b"a", b"b"]
-
-
 def test_an_empty_body_makes_no_tombstone() -> None:
     assert refusal(b"", request_of(FORM, b"key=a&split=none")).startswith("400 the body is empty")
 
