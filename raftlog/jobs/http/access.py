@@ -17,7 +17,7 @@ from .refusals import Refusal
 from .request import Request
 
 ANY_ORIGIN: Final = "*"
-HIDDEN_ORIGIN: Final = "null"  # Browsers send it for local files and sandboxed frames.
+HIDDEN_ORIGIN: Final = "null"  # Browsers send it for local files, and under some policies.
 ORIGIN: Final = re.compile(
     r"(?P<scheme>[a-z][a-z0-9+.-]{0,30})://"
     r"(?:[a-z0-9_.-]{1,253}|\[[0-9a-f:.]{2,45}\])(?::[0-9]{1,5})?"
@@ -41,8 +41,7 @@ class Access:
         self, *, tokens: Sequence[str] = (), origins: Sequence[str] = (), is_local: bool
     ) -> None:
         """Raises InvalidArgument."""
-        if not all(tokens):
-            raise InvalidArgument("a token is empty, so it would protect nothing")
+        assert all(tokens)
         self._tokens = [encode_argument(token) for token in tokens]
         self._origins = frozenset(map(_as_browsers_write, origins))
         self._is_local = is_local
@@ -146,6 +145,6 @@ def _origin_problem(origin: str) -> str:
     if ORIGIN.fullmatch(origin):
         return f"pages of {origin} may not write; if that site is yours, add --origin {origin}"
     return (
-        "the page hides its origin, as a local file does; "
-        "load it from a web server, and name that server with --origin"
+        "the page hides its origin, as a local file or a strict Referrer-Policy can; load it "
+        "from a web server that --origin names, and use fetch instead of sendBeacon"
     )

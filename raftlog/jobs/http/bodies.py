@@ -9,6 +9,7 @@ from typing import Final
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.text.lines import Headers, Record
 from raftlog.text.decoding import encode_argument
+from raftlog.text.file_kinds import kind_of
 
 from . import envelopes
 from .json_cursor import VALUE_WORK, NotJson
@@ -20,8 +21,8 @@ from .values import SMALL_BYTES, common_json_values, json_values, key_in, lines
 
 RECORDS_PER_STEP: Final = 1000
 FIELDS_AFTER_VALUE: Final = Record(None, None, [])[2:]
-# What programs, curl and browsers label JSON with.
-COMMON_LABELS: Final = frozenset(
+# Programs, curl and browsers send JSON with these types.
+COMMON_CONTENT_TYPES: Final = frozenset(
     {
         "application/json",
         "application/json; charset=utf-8",
@@ -70,9 +71,10 @@ class Splitter:
         headers = request.headers
         if self._has_options or request.query or "content-encoding" in headers:
             return None
-        if headers.get("content-type") not in COMMON_LABELS:
+        if headers.get("content-type") not in COMMON_CONTENT_TYPES:
             return None
         values = common_json_values(body)
+        # Other text needs the check for valid UTF-8.
         return _plain_records(values) if values and body.isascii() else None
 
     def records(
@@ -89,6 +91,7 @@ class Splitter:
         try:
             records = yield from self._split(request, body, reserve)
         except NotJson as error:
+            _check_is_text(request, body)
             raise bad_body(
                 f"the body is labelled as JSON, but is {error}; "
                 "correct it, or add ?split=none to store it as it is"
@@ -109,7 +112,7 @@ class Splitter:
         if self._is_verbatim(request):
             return [Record(None, body, [])]
         if self.is_envelope(request):
-            return (yield from _enveloped(request, body, reserve))
+            return (yield from envelopes.records_in(request, body, reserve))
         values = yield from _values(request, body, reserve)
         records: list[Record] = []
         for start in range(0, len(values), RECORDS_PER_STEP):
@@ -122,9 +125,9 @@ class Splitter:
     def _add_keys_and_headers(
         self, request: Request, records: list[Record], reserve: Reserve
     ) -> Steps[None]:
-        common_key = encode_argument(request.query.get("key", "")) or None
+        query_key = encode_argument(request.query.get("key", "")) or None
         kept = self._headers_of(request)
-        added_bytes = len(common_key or b"")
+        added_bytes = len(query_key or b"")
         added_bytes += sum(len(name) + len(value or b"") for name, value in kept)
         if added_bytes * len(records) > BODY_BYTES_MAX:
             raise too_large(
@@ -133,10 +136,10 @@ class Splitter:
             )
         reserve(added_bytes * len(records))
 
-        work = 0
+        work = 0  # Since the last pause, in bytes.
         for index, record in enumerate(records):
             value = record.value or b""
-            key = common_key if record.key is None else record.key
+            key = query_key if record.key is None else record.key
             if key is None and self._key_field is not None:
                 key = yield from _required_key(value, self._key_field, index + 1)
             headers = record.headers + kept if record.headers else kept
@@ -160,23 +163,11 @@ def _plain_records(values: list[bytes]) -> list[Record]:
     return [new(Record, (None, value) + FIELDS_AFTER_VALUE) for value in values]  # noqa: RUF005
 
 
-def _enveloped(request: Request, body: bytes, reserve: Reserve) -> Steps[list[Record]]:
-    if request.media_type not in (envelopes.JSON_TYPE, envelopes.BINARY_TYPE):
-        raise Refusal(
-            415,
-            "body",
-            f"this envelope is not supported; use {envelopes.JSON_TYPE} or {envelopes.BINARY_TYPE}",
-        )
-    text = yield from in_utf_8(request, body, reserve)
-    yield from check_utf_8(text)
-    return (yield from envelopes.records_in(text, request.media_type))
-
-
 def _values(request: Request, body: bytes, reserve: Reserve) -> Steps[list[bytes]]:
     """Recognize JSON by the body, because curl and browsers label it as a form or as text."""
     if request.query.get("split") == "lines":
         text = yield from in_utf_8(request, body, reserve)
-        return (yield from lines(text))
+        return (yield from _lines(request, text))
     media_type = request.media_type
     says_json = media_type.endswith(("/json", "+json"))
     says_lines = not says_json and LINES_TYPE.fullmatch(media_type) is not None
@@ -193,10 +184,25 @@ def _values(request: Request, body: bytes, reserve: Reserve) -> Steps[list[bytes
     except NotJson:
         if says_json:
             raise
-        return (yield from lines(text)) if says_lines else [body]
+        return (yield from _lines(request, text)) if says_lines else [body]
     if not says_lines:  # One bad line must not cost a log shipper its batch.
         yield from check_utf_8(text)
     return values
+
+
+def _lines(request: Request, text: bytes) -> Steps[list[bytes]]:
+    _check_is_text(request, text)
+    return (yield from lines(text))
+
+
+def _check_is_text(request: Request, body: bytes) -> None:
+    """Refuse an archive or a form. Its lines would become useless records."""
+    kind = "a multipart form" if request.media_type.startswith("multipart/") else kind_of(body)
+    if kind is not None:
+        raise bad_body(
+            f"the body is {kind}, so it can't be split; send the text itself, as "
+            "`curl --data-binary @FILE` does, or gzip with `Content-Encoding: gzip`"
+        )
 
 
 def _required_key(value: bytes, field: str, number: int) -> Steps[bytes]:

@@ -13,17 +13,19 @@ from raftlog.records.text.lines import ANY_PARTITION, Headers, Record
 
 from .json_cursor import CLOSING, JsonCursor
 from .refusals import Refusal, bad_body
-from .request import STEP_BYTES, Steps
+from .request import STEP_BYTES, Request, Steps
+from .unpacking import Reserve, check_utf_8, in_utf_8
 from .values import SMALL_BYTES, check_count
 
 FAMILY: Final = "application/vnd.kafka"
 JSON_TYPE: Final = f"{FAMILY}.json.v2+json"
 BINARY_TYPE: Final = f"{FAMILY}.binary.v2+json"
 NULL: Final = b"null"
-CONTENT_FORM: Final = f"a string in base64; for JSON, use the Content-Type {JSON_TYPE}"
-FORMS: Final = {
-    "key": CONTENT_FORM,
-    "value": CONTENT_FORM,
+BASE64: Final = f"a string in base64; for JSON, use the Content-Type {JSON_TYPE}"
+# The fields of a record, and what a refusal says that each must be.
+FIELDS: Final = {
+    "key": BASE64,
+    "value": BASE64,
     "partition": "a whole number from 0",
     "headers": f'like [{{"key": "name", "value": "BASE64"}}], in at most {SMALL_BYTES >> 10} KiB',
 }
@@ -39,17 +41,22 @@ RESERVED_HEADERS: Final = (
 
 
 class Header(msgspec.Struct, forbid_unknown_fields=True):
+    key: str
     value: bytes | None
-    key: str = ""
-    name: str = ""  # Confluent's later API has this word instead of `key`.
 
 
 HEADERS: Final = msgspec.json.Decoder(list[Header])
 PARTITION: Final = msgspec.json.Decoder(Annotated[int, msgspec.Meta(ge=0, lt=2**31)])
 
 
-def records_in(text: bytes, media_type: str) -> Steps[list[Record]]:
-    """Raises Refusal, NotJson."""
+def records_in(request: Request, body: bytes, reserve: Reserve) -> Steps[list[Record]]:
+    """Return the records of an envelope. Raises Refusal, NotJson, UnicodeError."""
+    if request.media_type not in (JSON_TYPE, BINARY_TYPE):
+        message = f"this envelope is not supported; use {JSON_TYPE} or {BINARY_TYPE}"
+        raise Refusal(415, "body", message)
+    text = yield from in_utf_8(request, body, reserve)
+    yield from check_utf_8(text)
+
     cursor = JsonCursor(text)
     records = None
     if cursor.peek() != b"{":
@@ -58,7 +65,7 @@ def records_in(text: bytes, media_type: str) -> Steps[list[Record]]:
         if name != "records":
             yield from cursor.skip()
         elif records is None and cursor.peek() == b"[":
-            records = yield from _records(cursor, is_binary=media_type == BINARY_TYPE)
+            records = yield from _records(cursor, is_binary=request.media_type == BINARY_TYPE)
         else:
             raise _not_an_envelope()
     cursor.expect_end()
@@ -86,8 +93,10 @@ def _fields(cursor: JsonCursor, number: int) -> Steps[dict[str, bytes]]:
         raise _not_an_envelope()
     fields = {}
     for name in cursor.members():
-        if name not in FORMS:
-            raise bad_body(f"record {number} has an unknown field; use only {', '.join(FORMS)}")
+        if name not in FIELDS:
+            raise bad_body(f"record {number} has an unknown field; use only {', '.join(FIELDS)}")
+        if name in fields:
+            raise bad_body(f'record {number} has "{name}" twice; give each record its own object')
         fields[name] = yield from cursor.value()
     if "value" not in fields:
         raise bad_body(f'record {number} has no "value"; a tombstone says "value": null')
@@ -109,7 +118,7 @@ def _record(fields: dict[str, bytes], number: int, *, is_binary: bool) -> Steps[
             else:
                 contents[name] = _without_blanks(text) if name == "key" else text
         except ValueError:
-            raise bad_body(f'"{name}" of record {number} must be {FORMS[name]}') from None
+            raise bad_body(f'"{name}" of record {number} must be {FIELDS[name]}') from None
     return Record(contents.get("key"), contents.get("value"), headers, partition)
 
 
@@ -137,7 +146,7 @@ def _from_base64(text: bytes) -> Steps[bytes]:
 def _headers(text: bytes, number: int) -> Headers:
     if len(text) > SMALL_BYTES:
         raise ValueError("the headers are too long")
-    headers = [(header.key or header.name, header.value) for header in HEADERS.decode(text)]
+    headers = [(header.key, header.value) for header in HEADERS.decode(text)]
     for name, _ in headers:
         if not name or "\0" in name:
             raise ValueError("librdkafka can't send the name")

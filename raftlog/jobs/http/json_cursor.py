@@ -24,7 +24,7 @@ CHARACTERS: Final = re.compile(rb'(?:[^"\\\x00-\x1f]+|\\["\\/bfnrt]|\\u[0-9a-fA-
 # Long arrays of numbers are common, and visiting each number takes 3 µs.
 NUMBERS: Final = re.compile(rb"(?:[ \t\r\n]*-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?,)*")
 CLOSING: Final = {b"[": b"]", b"{": b"}"}
-# It accepts NaN and Infinity, as raftlog's readers do. Numbers are not converted.
+# It accepts NaN and Infinity, as raftlog's readers do. `len` avoids converting long numbers.
 PARSER: Final = json.JSONDecoder(parse_int=len, parse_float=len)
 
 
@@ -54,7 +54,7 @@ class JsonCursor:
         return self._text[self.position : self.position + 1]
 
     def take(self, sign: bytes) -> bool:
-        """Pass `sign` if it is next."""
+        """Move past `sign` if it is next."""
         self.peek()
         is_next = self._text.startswith(sign, self.position)
         if is_next:
@@ -66,14 +66,14 @@ class JsonCursor:
             raise NotJson(self.position)
 
     def value(self) -> Steps[bytes]:
-        """Pass the next value, and return its bytes."""
+        """Move past the next value, and return its bytes."""
         self.peek()
         start = self.position
         yield from self.skip()
         return self._text[start : self.position]
 
     def skip(self) -> Steps[None]:
-        """Pass the next value."""
+        """Move past the next value."""
         first = self.peek()
         yield from self.pause_if_due()
         if self._skip_in_window():
@@ -84,13 +84,13 @@ class JsonCursor:
                     self._advance(NUMBERS, WINDOW_BYTES // 4)
                 yield from self.skip()
             return
-        self._expect(b'"')
+        self._expect(b'"')  # Only a long string is left. Anything else is invalid.
         while self._advance(CHARACTERS, WINDOW_BYTES):
             yield from self.pause_if_due()
         self._end_string()
 
     def members(self) -> Iterator[str]:
-        """Enter an object or array, and yield each name or index. The caller passes each value."""
+        """Yield each name or index of an object or array. The caller must move past each value."""
         closing = CLOSING[self.peek()]
         self.position += 1
         self._depth += 1
@@ -114,7 +114,7 @@ class JsonCursor:
             yield
 
     def _skip_in_window(self) -> bool:
-        """False if the next value is invalid, or may be too long or too deep."""
+        """Let the parser skip a value. False if it is invalid, or may be too long or too deep."""
         start = self.position - self._window_start
         if start >= WINDOW_BYTES // 2 or not self._window:
             # In Latin-1, the index of a character is that of its byte.

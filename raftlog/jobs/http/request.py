@@ -7,7 +7,7 @@ from typing import Final, TypeAlias, TypeVar
 from urllib.parse import parse_qsl
 
 T = TypeVar("T")
-# Work for `raftlog.slices`. It yields about once a millisecond, and never for a small body.
+# Work that yields about once a millisecond, so that other requests can run. It returns a T.
 Steps: TypeAlias = Generator[None, None, T]
 
 STEP_BYTES: Final = 256 * 1024  # One step unpacks, decodes or hashes this much.

@@ -79,9 +79,7 @@ class Verifier:
     """Accepts a request if one of its signatures was made with one of the secrets."""
 
     def __init__(self, scheme: str, secrets: Sequence[str]) -> None:
-        """Raises InvalidArgument."""
-        if scheme not in SCHEMES:
-            raise InvalidArgument(f"can't verify {scheme!r}; choose from {', '.join(SCHEMES)}")
+        """`scheme` is a key of SCHEMES. Raises InvalidArgument."""
         self._scheme = SCHEMES[scheme]
         self._keys = [self._scheme.key_of(secret) for secret in secrets]
         if not (self._keys and all(self._keys)):

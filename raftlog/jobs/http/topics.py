@@ -56,7 +56,10 @@ def _refused(code: int, topic: str, text: str) -> Refused:
 
 
 def _subjects(brokers: Brokers) -> set[str | None]:
-    """Return the subjects that the user may see. A registry would double the input's memory."""
+    """Return the subjects that the user may see.
+
+    This reads their topic directly, because the registry's code would double the input's memory.
+    """
     is_hidden = lacking_rights(brokers, [SCHEMAS_TOPIC], [Operation.READ])
     if is_hidden or not partition_count_of(brokers, SCHEMAS_TOPIC):
         return set()

@@ -15,7 +15,7 @@ from raftlog.text.decoding import MARKS
 from .refusals import Refusal, bad_body, too_large
 from .request import STEP_BYTES, Request, Steps
 
-# Gets each number of bytes that a request needs beyond its body. It may raise Refusal.
+# Counts additional bytes of a request against the limit of memory. It may raise Refusal.
 Reserve: TypeAlias = Callable[[int], None]
 
 BODY_BYTES_MAX: Final = 16 * 2**20
@@ -36,7 +36,7 @@ def unlimited(size_bytes: int) -> None:
     """Reserve nothing."""
 
 
-def unpacked(request: Request, body: bytes, reserve: Reserve = unlimited) -> Steps[bytes]:
+def unpacked(request: Request, body: bytes, reserve: Reserve) -> Steps[bytes]:
     """Return the body without its Content-Encoding. Raises Refusal."""
     encoding = request.headers.get("content-encoding", "").strip().lower()
     # Some senders put their charset into this header.
@@ -47,7 +47,7 @@ def unpacked(request: Request, body: bytes, reserve: Reserve = unlimited) -> Ste
     elif encoding == "deflate":
         # HTTP asks for zlib's header, but .NET's DeflateStream and others write none.
         header = int.from_bytes(body[:2])
-        has_header = header & 0x0F00 == 0x0800 and header % 31 == 0
+        has_header = header & 0x0F00 == 0x0800 and header % 31 == 0  # RFC 1950, section 2.2.
         window = zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS
     else:
         raise Refusal(

@@ -41,7 +41,7 @@ def json_values(text: bytes) -> Steps[list[bytes]]:
         end = cursor.position
         if not cursor.peek():
             return values
-        values = [text[start:end]]
+        values = [text[start:end]]  # More follows, so the array is only the first document.
     else:
         values = [(yield from cursor.value())]
     while cursor.peek():
@@ -67,6 +67,7 @@ def common_json_values(text: bytes) -> list[bytes] | None:
                     return None
     except (ValueError, RecursionError):
         return None
+    # Only the cursor can measure the depth. Counting brackets gives an upper bound.
     deep_bytes_min = 2 * DEPTH_MAX
     for value in values:
         if len(value) >= deep_bytes_min and value.count(b"[") + value.count(b"{") >= DEPTH_MAX:
@@ -75,12 +76,13 @@ def common_json_values(text: bytes) -> list[bytes] | None:
 
 
 def lines(text: bytes) -> Steps[list[bytes]]:
-    """Return the lines that are not blank, without their ends. Raises Refusal."""
+    """Return the lines that are not blank, without ends and byte order marks. Raises Refusal."""
     values = []
     work = 0
     for line in io.BytesIO(text):
-        if not line.isspace():
-            values.append(line.rstrip(b"\r\n"))
+        value = line.removeprefix(codecs.BOM_UTF8).rstrip(b"\r\n")
+        if value and not value.isspace():
+            values.append(value)
             check_count(len(values))
         work += len(line) + VALUE_WORK
         if work >= STEP_BYTES:

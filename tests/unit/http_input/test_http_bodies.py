@@ -117,6 +117,21 @@ def test_lines() -> None:
     assert "none or lines" in refusal(body, request_of(JSON, b"split=line"))
 
 
+def test_joined_files_lose_each_byte_order_mark() -> None:
+    body = "a\r\n\N{BOM}\r\n\N{BOM}b\r\n".encode("utf-8-sig")
+    assert split(body, FORM, b"split=lines") == [b"a", b"b"]
+
+
+def test_only_text_is_split() -> None:
+    body = gzip.compress(b"{}\n{}\n")
+    for arguments in ((FORM, b"split=lines"), (LINES,), (JSON,)):
+        assert "Content-Encoding: gzip" in refusal(body, request_of(*arguments))
+        assert split(body, *arguments, content_encoding="gzip") == [b"{}", b"{}"]
+    assert split(body) == [body]
+    upload = request_of("multipart/form-data; boundary=x", b"split=lines")
+    assert "--data-binary" in refusal(b"--x\r\n\r\nprivate\r\n--x--\r\n", upload)
+
+
 def test_an_empty_body_makes_no_tombstone() -> None:
     assert refusal(b"", request_of(FORM, b"key=a&split=none")).startswith("400 the body is empty")
 
@@ -226,7 +241,7 @@ def test_some_headers_can_not_be_kept(name: str) -> None:
 
 
 def test_envelopes() -> None:
-    headers = [{"key": "a", "value": "dGVh"}, {"name": "b", "value": None}]
+    headers = [{"key": "a", "value": "dGVh"}, {"key": "b", "value": None}]
     body = envelope(
         {"key": {"id": 1}, "value": [10**30], "partition": 2, "headers": headers},
         {"key": "anna", "value": None, "partition": None},
@@ -256,6 +271,7 @@ def test_wrong_envelopes() -> None:
         *({"value": "", "headers": [{"key": name, "value": ""}]} for name in (*names, "a\0")),
     ]
     bodies = [b"[]", b"{}", b'{"records":{}}', b'{"records":[],"records":[]}', envelope() * 2]
+    bodies.append(b'{"records":[{"value":"dGVh","value":""}]}')
     for body in bodies + [envelope({"value": ""}, item) for item in items]:
         assert refusal(body, request_of(BINARY_TYPE)).startswith("400"), body
 
