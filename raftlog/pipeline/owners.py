@@ -154,6 +154,8 @@ class Pipeline:
         roles = {name: _role_by_name(name) for name in self.metadata}
         for topic, role in self._writers():
             if (known := roles.get(topic)) is not None:
+                if role.kind == "http" and known.kind != "plain":
+                    continue  # An input is one producer among others, so any owner goes first.
                 reads = tuple(dict.fromkeys((*known.reads, *role.reads)))
                 roles[topic] = role._replace(reads=reads)
         return roles

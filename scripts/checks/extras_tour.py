@@ -66,9 +66,9 @@ def send_orders(topic: str, *options: object) -> None:
     run("produce", topic, *options, stdin="\n".join(map(json.dumps, ORDERS)))
 
 
-def page(port: int, path: str) -> str:
+def page(port: int, path: str, body: bytes | None = None) -> str:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(f"http://127.0.0.1:{port}{path}", timeout=TIMEOUT_S) as response:
+    with opener.open(f"http://127.0.0.1:{port}{path}", body, timeout=TIMEOUT_S) as response:
         return str(response.read().decode())
 
 
@@ -174,6 +174,22 @@ def test_a_continuous_query() -> None:
     query = "select item, sum(n) n from orders group by item"
     run("sql", query, "--window", "1m", "--key", "item", "--into", "sales", "--until-end")
     assert rows("--json", "sql", "select sum(n)::int n from sales where item = 'tea'") == [{"n": 5}]
+
+
+def test_records_over_http() -> None:
+    """The server extends uvicorn's protocol, which may differ between its releases."""
+    (port,) = free_ports(1)
+    program = Path(sys.executable).with_name("raftlog")
+    command = [str(program), "http", "clicks", "--port", str(port)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
+        try:
+            assert server.stdout is not None
+            assert b"writing to clicks" in server.stdout.readline()
+            answer = page(port, "/topics/clicks", json.dumps(ORDERS).encode())
+        finally:
+            server.terminate()
+    assert json.loads(answer) == {"records": len(ORDERS)}
+    assert rows("consume", "clicks") == ORDERS
 
 
 def test_a_database_is_copied() -> None:

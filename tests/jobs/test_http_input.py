@@ -251,7 +251,7 @@ def test_tls_follows_a_renewed_certificate(cluster: Cluster, tmp_path: Path) -> 
 @contextmanager
 def running(cluster: Cluster, client: Client, **keys: list[str]) -> Iterator[list[object]]:
     """Run a job with the name of its topic. The list has an item for each start."""
-    keys |= {"http": [client.topic], "port": [str(client.port)]}
+    keys = {"http": [client.topic], "port": [str(client.port)]} | keys
     job = Job(client.topic, "http", keys, "/jobs.toml")
     starts: list[object] = []
 

@@ -201,7 +201,9 @@ class _Builder:
         for name in names:
             role = self._survey.topics[name]
             owner = self.boxes.get(f"job {role.job}")
-            writers = (owner,) if owner and role.kind != "http" else tuple(self._writers[name])
+            writers = tuple(self._writers[name])
+            if owner and role.kind != "http":
+                writers = (owner, *(each for each in writers if each.kind == "http"))
             alike[role.kind, writers, tuple(self._readers[name])].append(name)
         for (kind, writers, readers), topics in alike.items():
             is_folded = len(topics) >= (FOLDED_MIN if writers or readers else UNCONNECTED_MIN)

@@ -93,7 +93,7 @@ class Application:
             if self.sender is None:
                 return _refused(not_accepting())
             if self.is_cut_off:
-                return _refused(Refusal(503, "cluster", "the input can't reach its cluster"))
+                return _refused(Refusal(503, "cluster", "the input can't write to its cluster"))
             return Answer(200, b'{"status":"ok"}\n')
         status = 405 if request.topic else 404
         refusal = Refusal(status, "address", f"send records with POST to {TOPICS_PATH}TOPIC")

@@ -29,6 +29,7 @@ from .server import Server, check_certificate
 
 POLL_S: Final = 0.1
 LOOK_INTERVAL_S: Final = 2.0
+SCHEMAS_INTERVAL_S: Final = 300.0  # Each check reads all schemas.
 PROBE_S_MAX: Final = 5.0
 LAST_UPLOAD_S: Final = 3.0  # At a stop, an upload that has begun has this long to end.
 
@@ -45,6 +46,8 @@ class HttpInput:
         self._warn = warn
         self._application = Application(options.topics, options.read_rules())
         self._server: Server | None = None
+        self._schemas_checked_s = -math.inf
+        self._schema_problem: Problem | None = None
 
     def check(self) -> list[str]:
         """Leave the port out, because the job itself may have it. Raises ClientError."""
@@ -71,7 +74,12 @@ class HttpInput:
         """Return the topics that had to be created. Raises ClientError."""
         self._read_files()
         with Brokers(self._session) as brokers:
-            return topics.prepare(brokers, self.options.topics)
+            created = topics.prepare(brokers, self.options.topics)
+            for text in topics.warnings(brokers, self._session, self.options.topics):
+                self._warn(text)
+        self._schemas_checked_s = time.monotonic()
+        self._schema_problem = None
+        return created
 
     def _read_files(self) -> None:
         """Raises InvalidArgument. The last good secrets and certificate then stay in use."""
@@ -118,7 +126,21 @@ class HttpInput:
             application.tally.note_outage(time.time())
             return failure_of(error)
         application.is_cut_off = False
-        return application.tally.failure(time.time())
+        return application.tally.failure(time.time()) or self._schema_failure(brokers)
+
+    def _schema_failure(self, brokers: Brokers) -> Problem | None:
+        """Report a new schema, but keep accepting, because many senders never retry."""
+        if time.monotonic() - self._schemas_checked_s >= SCHEMAS_INTERVAL_S:
+            self._schemas_checked_s = time.monotonic()
+            try:
+                with until(monotonic_s() + PROBE_S_MAX):
+                    topics.refuse_schemas(brokers, self.options.topics)
+                self._schema_problem = None
+            except InvalidArgument as error:
+                self._schema_problem = failure_of(error)
+            except (ClientError, RaftlogError):
+                pass  # Requests do not need the schemas, so the last result stays.
+        return self._schema_problem
 
     def _file_failure(self) -> Problem | None:
         try:

@@ -2,37 +2,55 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
+from raftlog.admin.queries.configs import TOPIC, visible_configs
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.rights import lacking_rights
 from raftlog.admin.queries.topics import create_if_missing, partition_count_of
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import InvalidArgument, Refused
+from raftlog.client.errors import ClientError, InvalidArgument, Refused
+from raftlog.client.session import Session
 from raftlog.codes import Code
-from raftlog.ids import SCHEMAS_TOPIC, TopicPartition
-from raftlog.jobs.runtime.failures import explained
+from raftlog.ids import MIRROR_SOURCE_CONFIG, SCHEMAS_TOPIC, TopicPartition
+from raftlog.jobs.runtime.failures import explained, user_of
 from raftlog.pipeline.own_topics import records_in
 from raftlog.protocol.acls import Operation
 from raftlog.registry import records
+from raftlog.text.shell import shell_command
 
 
 def prepare(brokers: Brokers, topics: Sequence[str], *, validate_only: bool = False) -> list[str]:
     """Create the missing topics, and return their names."""
     _check_rights(brokers, topics)
-    subjects = _subjects(brokers)
-    for topic in topics:
-        if f"{topic}-value" in subjects:
-            raise InvalidArgument(
-                f"the topic {topic} has a registered schema, so plain bodies would break its "
-                "readers; choose another topic"
-            )
+    refuse_schemas(brokers, topics)
     missing = [topic for topic in topics if not partition_count_of(brokers, topic)]
     for topic in missing:
         if error := create_if_missing(brokers, topic, validate_only=validate_only):
             raise _refused(error.code, topic, f"can't create the topic {topic}: {error}")
     return missing
+
+
+def refuse_schemas(brokers: Brokers, topics: Sequence[str]) -> None:
+    subjects = _subjects(brokers)
+    for topic in topics:
+        if f"{topic}-value" in subjects:
+            raise InvalidArgument(
+                f"the topic {topic} has a registered schema, so plain bodies would break its "
+                f"readers; choose another topic, or delete the subject {topic}-value"
+            )
+
+
+def warnings(brokers: Brokers, session: Session, topics: Sequence[str]) -> Iterator[str]:
+    """Yield a warning for each topic whose limits the input can't check before it writes."""
+    user = user_of(session) or "USER"
+    for topic, text in lacking_rights(brokers, topics, [Operation.DESCRIBE_CONFIGS]).items():
+        fix = shell_command("raftlog", "acls", "allow", user, "describe-configs", "--topic", topic)
+        yield (
+            f"{text}, so a record that it refuses gets 503, and can fail other requests; "
+            f"an administrator can run `{fix}`"
+        )
 
 
 def probe(brokers: Brokers, topics: Sequence[str]) -> None:
@@ -44,6 +62,17 @@ def probe(brokers: Brokers, topics: Sequence[str]) -> None:
             raise _refused(topic.error_code, name, f"the topic {name} does not exist")
         if any(each.leader_id < 0 for each in topic.partitions):
             raise _refused(Code.LEADER_NOT_AVAILABLE, name, f"a partition of {name} has no leader")
+    _refuse_standby(brokers, topics)
+
+
+def _refuse_standby(brokers: Brokers, topics: Sequence[str]) -> None:
+    """A load balancer with two sites must not choose the one that can write nothing."""
+    # Ask first, because a refused request would count as a denial in the cluster.
+    if lacking_rights(brokers, topics, [Operation.DESCRIBE_CONFIGS]):
+        return
+    configs = visible_configs(brokers, TOPIC, topics, [MIRROR_SOURCE_CONFIG])
+    if all(MIRROR_SOURCE_CONFIG in configs[topic] for topic in topics):
+        raise ClientError("its topics are mirror topics until `raftlog mirror promote`")
 
 
 def _check_rights(brokers: Brokers, topics: Sequence[str]) -> None:
