@@ -25,11 +25,12 @@ from raftlog.client.session import Session
 from raftlog.config.variables import HTTP_SECRET, settings_in
 from raftlog.console.map.boxes import boxes_of
 from raftlog.console.map.survey import survey
-from raftlog.jobs.http import connections, in_flight, sending, tally
+from raftlog.jobs.http import connections, in_flight, sending
 from raftlog.jobs.http.input import HttpInput
 from raftlog.jobs.http.options import HttpOptions
 from raftlog.jobs.runtime import runner
 from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.work import WorkReport
 from raftlog.local.ports import free_ports
 from raftlog.local.security.authority import Authority
 from raftlog.pipeline.problems import Cause
@@ -37,6 +38,7 @@ from raftlog.pipeline.status import is_running, read_status
 from raftlog.registry import records
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.jobs.test_credentials import SECURE, write
 from tests.jobs.test_own_cluster import codes, in_thread
 from tests.waiting import WAIT_S, eventually
 
@@ -96,9 +98,11 @@ def status_from(connection: socket.socket) -> int:
 
 
 @contextmanager
-def serving(cluster: Cluster, client: Client, **options: Any) -> Iterator[HttpInput]:
+def serving(
+    cluster: Cluster, client: Client, login: Path | None = None, **options: Any
+) -> Iterator[HttpInput]:
     served = HttpInput(
-        Session(cluster.bootstrap_servers, timeout_s=30),
+        Session(cluster.bootstrap_servers, config=login, timeout_s=30),
         HttpOptions(topics=(client.topic,), port=client.port, **options),
         warn=print,
     )
@@ -245,6 +249,41 @@ def test_tls_follows_a_renewed_certificate(cluster: Cluster, tmp_path: Path) -> 
             assert eventually(lambda: post_to("127.0.0.1"), ignoring=ssl.SSLError) == 200
 
 
+def next_report(served: HttpInput) -> WorkReport:
+    reports: list[WorkReport] = []
+    served.watch(lambda: bool(reports), reports.append)
+    return reports[0]
+
+
+def test_an_expired_certificate_is_an_error(cluster: Cluster, tmp_path: Path) -> None:
+    authority = Authority.create("test")
+    file = tmp_path / "http.pem"
+    with mock.patch("raftlog.local.security.authority.VALID_DAYS", 0):
+        file.write_text(authority.issue("http", ("localhost",)))
+    with serving(cluster, Client("secure"), certificate=file) as served:
+        eventually(lambda: "has expired" in str(next_report(served).error))
+        file.write_text(authority.issue("http", ("localhost",)))
+        assert next_report(served).error is None
+
+
+def test_a_rotated_password_costs_no_request(tmp_path: Path) -> None:
+    file = write(tmp_path / "job", "old")
+    root = write(tmp_path / "root", "pw", "PLAIN")
+    client = Client("rotated")
+    with (
+        Cluster(1, SECURE) as cluster,
+        Admin(cluster.bootstrap_servers, client_config=root, timeout_s=WAIT_S) as admin,
+    ):
+        admin.set_password("ann", password="old", mechanism="SCRAM-SHA-512")
+        with serving(cluster, client, file) as served:
+            assert client.post(b"a") == 200
+            admin.set_password("ann", password="new", mechanism="SCRAM-SHA-512")
+            write(file, "new")
+            assert next_report(served).error is None
+            with cluster.disconnect("Produce", times=1):
+                assert client.post(b"b") == 200
+
+
 # --- the job ---
 
 
@@ -313,7 +352,7 @@ def test_the_advice_mends_a_changed_secret_and_a_deleted_topic(
     client = Client("hooks")
     login = "Authorization: Bearer new-sesame"
     with running(cluster, client, **{"secret-file": [str(file)]}):
-        assert {client.post(b"a", login) for _ in range(tally.STREAK_MIN)} == {401}
+        assert client.post(b"a", login) == 401
         shown = wait_for(Cause.REQUESTS_REFUSED)
         assert json.loads(shown)["health"] == "problem"
         assert "add it to the secret file" in shown

@@ -13,7 +13,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.registry.web import foreign_origin, host_name, is_address
 from raftlog.text.decoding import encode_argument
 
-from .refusals import Refusal
+from .refusals import FailedLogin, Refusal
 from .request import Request
 
 ANY_ORIGIN: Final = "*"
@@ -85,12 +85,14 @@ class Access:
         return origin.lower() in self._origins or ANY_ORIGIN in self._origins
 
     def _check_token(self, request: Request) -> None:
+        kind: type[Refusal] = Refusal
         problem = "the request has no token"
         for given in _tokens_in(request):
             if any(hmac.compare_digest(given, token) for token in self._tokens):
                 return
+            kind = FailedLogin
             problem = "the token is wrong"
-        raise Refusal(
+        raise kind(
             401,
             "token",
             f"{problem}; send the server's token as `Authorization: Bearer TOKEN`, "

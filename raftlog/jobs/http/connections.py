@@ -14,8 +14,9 @@ CONNECTIONS_MAX: Final = 1000
 HEAD_BYTES_MAX: Final = 64 * 1024
 HEAD_S_MAX: Final = 10.0
 PIPELINED_MAX: Final = 32
-# Longer than any request, and than the minute for which load balancers keep a connection.
-IDLE_S_MAX: Final = 75
+# A proxy must close an idle connection first, or a request may meet our close and get 502.
+# Traefik keeps one for 90 s, Caddy for 120 s, and Google's load balancers for 600 s.
+IDLE_S_MAX: Final = 620
 
 
 class _JoinedWrites:

@@ -112,6 +112,8 @@ class HttpInput:
         try:
             with until(monotonic_s() + PROBE_S_MAX):
                 topics.probe(brokers, self.options.topics)
+            if sender := application.sender:
+                sender.follow_login()
         except (ClientError, RaftlogError) as error:
             # A load balancer must not stop all topics because the cluster refuses one.
             application.is_cut_off = not isinstance(error, Refused)
@@ -123,9 +125,18 @@ class HttpInput:
     def _file_failure(self) -> Problem | None:
         try:
             self._read_files()
+            self._check_expiry()
         except InvalidArgument as error:
             return failure_of(error)
         return None
+
+    def _check_expiry(self) -> None:
+        """Senders give up during the handshake, so no refusal shows an expired certificate."""
+        if self._listening().certificate_end_s <= time.time():
+            raise InvalidArgument(
+                f"the certificate in {self.options.certificate} has expired, so senders can't "
+                "connect; put a new one into that file"
+            )
 
     def _report(self, *failures: Problem | None) -> WorkReport:
         tally = self._application.tally

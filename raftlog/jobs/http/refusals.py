@@ -16,6 +16,10 @@ class Refusal(Exception):
         self.reason = reason
 
 
+class FailedLogin(Refusal):
+    """The request has a token or a signature that is not valid. A stray request has neither."""
+
+
 def bad_body(message: str) -> Refusal:
     return Refusal(400, "body", message)
 

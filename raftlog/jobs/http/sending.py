@@ -25,10 +25,17 @@ Places: TypeAlias = list[tuple[int | None, int | None]]  # The partition and off
 class Sender:
     def __init__(self, publisher: Publisher, topics: Iterable[str]) -> None:
         self._publisher = publisher
+        self._login = publisher.brokers.session.login
         self._options = {
             topic: ProduceOptions(spell=as_option, topic=topic, delivery_timeout_s=LIMIT_S)
             for topic in topics
         }
+
+    def follow_login(self) -> None:
+        """Replace the producers after a rotation. They would reconnect with the old password."""
+        if (login := self._publisher.brokers.session.login) is not self._login:
+            self._login = login
+            self._publisher.producers.retire()
 
     async def send(
         self, topic: str, records: Sequence[Record], size_bytes: int, places: Places | None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import math
 import ssl
 import threading
 import time
@@ -37,6 +38,7 @@ class Server(uvicorn.Server):
         self._application = application
         self._certificate = options.certificate
         self._content = check_certificate(self._certificate)
+        self.certificate_end_s = _end_of(self._certificate)
         self._has_new_certificate = False
         config = server_config(
             application,
@@ -82,11 +84,27 @@ class Server(uvicorn.Server):
         """Let new connections use a renewed certificate. Raises InvalidArgument."""
         if (content := check_certificate(self._certificate)) != self._content:
             self._content = content
+            self.certificate_end_s = _end_of(self._certificate)
             self._has_new_certificate = True
 
     def close(self) -> None:
         self.should_exit = True
         self.thread.join(2 * CLOSING_S)
+
+
+def _end_of(file: Path | None) -> float:
+    """Return when a certificate expires, or infinity if that is not known."""
+    if file is None:
+        return math.inf
+    # An input without TLS saves the memory of these modules.
+    from raftlog.config.security import SecuritySettings
+    from raftlog.network.security.certificates import OwnCertificate
+
+    settings = SecuritySettings(ssl_keystore_location=str(file), ssl_keystore_type="PEM")
+    try:
+        return ssl.cert_time_to_seconds(OwnCertificate(settings).fields()["notAfter"])
+    except (ConfigError, OSError, KeyError):
+        return math.inf
 
 
 def check_certificate(file: Path | None) -> bytes:

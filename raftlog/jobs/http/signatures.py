@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from raftlog.client.errors import InvalidArgument
 from raftlog.text.decoding import encode_argument
 
-from .refusals import Refusal
+from .refusals import FailedLogin, Refusal
 from .request import STEP_BYTES, Request, Steps
 
 TOLERANCE_S: Final = 300  # The default of Stripe's and Standard Webhooks' libraries.
@@ -92,14 +92,18 @@ class Verifier:
         """Raises Refusal. `now_s` counts from 1970."""
         claim = self._scheme.claim_of(request.headers)
         if not (yield from self._matches(claim, body)):
-            raise _refusal(
+            raise FailedLogin(
+                401,
+                "signature",
                 "the signature does not match; give the sender and the server the same secret, "
-                "and let no proxy change the body"
+                "and let no proxy change the body",
             )
         if claim.signed_s is not None and abs(int(now_s) - claim.signed_s) > TOLERANCE_S:
-            raise _refusal(
+            raise FailedLogin(
+                401,
+                "signature",
                 f"the time of the signature is more than {TOLERANCE_S} s from the server's; "
-                "check both clocks, and sign the request again"
+                "check both clocks, and sign the request again",
             )
 
     def _matches(self, claim: Claim, body: bytes) -> Steps[bool]:

@@ -13,12 +13,13 @@ from typing import Final, NamedTuple
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.traffic import LastRefusal, Traffic
 
-from .refusals import Refusal
+from .refusals import FailedLogin, Refusal
 
 # So many refusals in a row are a problem, once the topic has accepted nothing for this long.
+# One failed login is enough, because webhooks may be weeks apart, and GitHub does not retry.
 STREAK_MIN: Final = 3
 UNACCEPTED_S_MIN: Final = 30.0
-STREAK_KEPT_S: Final = 24 * 3600.0  # Webhooks may be hours apart.
+STREAK_KEPT_S: Final = 24 * 3600.0  # Only for 503, and for unknown topics.
 FAILURE_KEPT_S: Final = 30.0
 OUTAGE_ECHO_S: Final = 10.0  # Requests from the time of an outage may fail this much later.
 RATE_WINDOW_S: Final = 10.0
@@ -28,6 +29,7 @@ OTHER_TOPIC: Final = ""  # Stands for all topics that the input does not have.
 class _Streak(NamedTuple):
     length: int
     last: LastRefusal
+    is_alarming: bool
 
 
 class Tally:
@@ -59,8 +61,12 @@ class Tally:
         self._last_refusal = last
         if topic is not None:
             streak = self._streaks.get(topic)
-            length = streak.length if streak and self._holds(streak, now_s) else 0
-            self._streaks[topic] = _Streak(length + 1, last)
+            if streak is None or not self._holds(topic, streak, now_s):
+                streak = _Streak(0, last, is_alarming=False)
+            length = streak.length + 1
+            is_sender = isinstance(refusal, FailedLogin) and topic != OTHER_TOPIC
+            is_alarming = streak.is_alarming or is_sender or length >= STREAK_MIN
+            self._streaks[topic] = _Streak(length, last, is_alarming)
 
     def note_failure(self, topic: str, failure: Problem, now_s: float) -> None:
         self._failures[topic] = now_s, failure
@@ -77,7 +83,7 @@ class Tally:
     def problems(self, now_s: float) -> Iterator[Problem]:
         for topic, streak in self._streaks.copy().items():
             is_accepting = now_s - self._accepted_s.get(topic, -math.inf) < UNACCEPTED_S_MIN
-            if streak.length >= STREAK_MIN and self._holds(streak, now_s) and not is_accepting:
+            if streak.is_alarming and self._holds(topic, streak, now_s) and not is_accepting:
                 last = streak.last
                 yield Problem(
                     Cause.REQUESTS_REFUSED,
@@ -100,7 +106,9 @@ class Tally:
             last_refusal=self._last_refusal,
         )
 
-    def _holds(self, streak: _Streak, now_s: float) -> bool:
+    def _holds(self, topic: str, streak: _Streak, now_s: float) -> bool:
+        if topic != OTHER_TOPIC and streak.last.status != 503:
+            return True  # Time does not correct a sender.
         last_s = streak.last.time_ms / 1000
         is_explained = streak.last.status == 503 and last_s <= self._explained_until_s
         return now_s - last_s < STREAK_KEPT_S and not is_explained

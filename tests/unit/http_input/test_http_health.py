@@ -9,6 +9,8 @@ import pytest
 from raftlog.doctor.metrics import JobMetrics
 from raftlog.jobs.http.in_flight import unacknowledged
 from raftlog.jobs.http.refusals import Refusal
+from raftlog.jobs.http.request import Request
+from raftlog.jobs.http.signatures import Verifier
 from raftlog.jobs.http.tally import OTHER_TOPIC, Tally
 from raftlog.pipeline.instances import combined
 from raftlog.pipeline.problems import Cause, Problem
@@ -16,7 +18,7 @@ from raftlog.pipeline.reports import JobState, JobStatus, Run
 from raftlog.pipeline.traffic import Traffic
 from raftlog.registry.web import server_config
 
-WRONG = Refusal(401, "token", "the token is wrong")
+WRONG = Refusal(401, "token", "the request has no token")
 
 
 @pytest.mark.parametrize(
@@ -25,7 +27,8 @@ WRONG = Refusal(401, "token", "the token is wrong")
         ("", 60, []),
         ("-a -a", 60, []),
         ("-a -a -a", 1, ["a"]),
-        ("-a -a -a", 25 * 3600, []),
+        ("-a -a -a", 25 * 3600, ["a"]),
+        ("- - -", 25 * 3600, []),
         ("+a -a -a -a", 1, []),
         ("+a -a -a -a", 60, ["a"]),
         ("-a -a -a +a", 60, []),
@@ -42,6 +45,20 @@ def test_only_a_series_of_refusals_is_a_problem(events: str, now_s: int, broken:
         else:
             tally.note_refused(event[1:], WRONG, 0)
     assert [each.subject for each in tally.problems(now_s)] == broken
+
+
+@pytest.mark.parametrize(
+    ("headers", "broken"), [({}, []), ({"x-hub-signature-256": "sha256=00"}, ["a"])]
+)
+def test_one_rare_webhook_shows_a_changed_secret(
+    headers: dict[str, str], broken: list[str]
+) -> None:
+    request = Request("POST", "a", headers, {})
+    with pytest.raises(Refusal) as refused:
+        list(Verifier("github", ["old"]).check(request, b"{}", now_s=0))
+    tally = Tally()
+    tally.note_refused("a", refused.value, 0)
+    assert [each.subject for each in tally.problems(7 * 24 * 3600)] == broken
 
 
 def test_a_quiet_input_is_well_after_an_outage() -> None:
