@@ -172,3 +172,11 @@ def test_a_staging_table_does_not_excuse_the_others() -> None:
     )
     health.note_report(report, now_s=1)
     assert health.report(now_s=2).busy_sources == ("queued", "staging")
+
+
+def test_a_wait_for_the_first_topic_leaves_no_last_error() -> None:
+    health = Health(now_s=0)
+    for expected in (None, "no topic"):  # The second failure is one of a job that has run.
+        health.note_failure(Problem(Cause.ERROR, detail="no topic"), now_s=1)
+        health.note_report(WorkReport(lag_records=0, links=(Link("a", "b"),)), now_s=2)
+        assert health.state(now_s=2) == ("running", expected)

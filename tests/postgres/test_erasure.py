@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,8 +18,9 @@ from raftlog.testing import Cluster
 from tests.file_contents import contents_of
 from tests.tables.lakes import FORMATS, Lake
 
-from .captures import Pipeline
+from .captures import Pipeline, read_messages
 from .days import pass_days as pass_days
+from .test_view_versions import PRICES, Shop
 
 # Each has its own table. `gone` stands for a value that names the table.
 PLAIN = "CREATE TABLE t (id text PRIMARY KEY, mail text, credit numeric(4,2)); "
@@ -248,3 +251,26 @@ def test_a_table_without_a_key_gets_a_second_snapshot_only_after_a_late_delete(
     pass_days(9.5)
     assert "copied 0 records" in pipeline.capture("t")
     assert pipeline.ops("t") == "tr"
+
+
+@pytest.mark.long
+def test_a_view_continues_after_an_erasure(
+    pipeline: Pipeline, tmp_path: Path, pass_days: Callable[[float], None]
+) -> None:
+    with closing(Shop(pipeline, tmp_path)) as shop:
+
+        def run_jobs() -> None:
+            pipeline.capture("public.*", "--erase")
+            pipeline.command(*shop.words, "--until-end")
+
+        shop.change()
+        shop.commit("TRUNCATE prices, items", PRICES.format(2))
+        run_jobs()
+        pass_days(9.5)
+        shop.commit("UPDATE prices SET cents = 3 WHERE id = 1")
+        run_jobs()
+        assert set(pipeline.ops("items")) <= {"t"}
+        rows = {each.key(): each.value() for each in read_messages(pipeline.servers, shop.target)}
+        assert {tuple(json.loads(each).values()) for each in rows.values() if each} == shop.answers[
+            -1
+        ]

@@ -6,8 +6,9 @@ import json
 import os
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -18,7 +19,9 @@ from confluent_kafka import Producer
 from raftlog_cli.main import run
 
 from raftlog import Admin
-from raftlog.jobs.capture import events, writer
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.jobs.capture import checkpoints, events, waiting_lookups, writer
 from raftlog.jobs.capture.checkpoints import Checkpoints
 from raftlog.jobs.query import capture_waits, steps
 from raftlog.jobs.query.capture_waits import CaptureClock, CaptureWait
@@ -30,6 +33,7 @@ from raftlog.testing import Cluster
 from tests.contract.planted import Bug
 from tests.contract.processes import Process
 from tests.in_process import run_here
+from tests.restored import in_kit
 from tests.waiting import PATIENT, WAIT_S, eventually
 
 from .captures import Pipeline, read_events, read_messages
@@ -311,6 +315,72 @@ def test_queries_of_a_copy(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch) 
         assert producer.flush(WAIT_S) == 0
         assert f"old, because the capture {name} is not in" in copy.command(*join, *options)
         eventually(lambda: read_events(copy.servers, "known"), "the join")
+
+
+@pytest.mark.parametrize("event", ["restore", "promotion"])
+def test_a_view_continues_in_another_cluster(pipeline: Pipeline, tmp_path: Path, event: str):
+    archive = tmp_path / "archive"
+    new = tmp_path / "new"
+    archive.mkdir()
+    with ExitStack() as stack:
+        old = stack.enter_context(Cluster(1, {**PATIENT, "archive.url": str(archive)}))
+        pipeline = pipeline._replace(servers=old.bootstrap_servers)
+        shop = stack.enter_context(closing(Shop(pipeline, tmp_path)))
+        pipeline.command(*shop.words, "--until-end")
+        shop.die_in_a_reload("DELETE FROM")
+        if event == "restore":
+            pipeline.command("cluster", "archive")
+            old.close()
+            run_here("restore", str(archive), "--dir", str(new), "--nodes=1", "--yes")
+            servers = stack.enter_context(in_kit(new)).bootstrap_servers
+        else:
+            servers = stack.enter_context(Cluster(1, PATIENT)).bootstrap_servers
+            ends = ["--from", pipeline.servers, "--to", servers]
+            run_here("mirror", "*", "_capture.*", *ends, "--groups", "--until-end")
+            run_here("mirror", "promote", "--to", servers, "--force", "--yes")
+        shop.pipeline = pipeline._replace(servers=servers)
+        view = shop.start_view()
+        shop.wait_until_held(view)
+        shop.change()
+        shop.pipeline.capture(*TABLES)
+        eventually(shop.judge, "the last version")
+        assert "part of a transaction" not in view.output
+
+
+def test_an_idle_capture_writes_only_for_a_waiting_lookup(
+    pipeline: Pipeline, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checkpoints, "IDLE_HEARTBEAT_INTERVAL_S", 3600)
+    monkeypatch.setattr(checkpoints, "HEARTBEAT_INTERVAL_S", 0.1)
+    monkeypatch.setattr(waiting_lookups, "REPORT_INTERVAL_S", 0)
+    name = pipeline.database.name
+    users = pipeline.topic("users")
+    pipeline.database.run("CREATE TABLE users (id int PRIMARY KEY); INSERT INTO users VALUES (1)")
+    words = ["sql", f'select n from {name}_in join "{users}" on id = n']
+    words += ["--latest-rows", users, "--into", f"{name}_out", "-b", pipeline.servers]
+
+    def offsets() -> list[int]:
+        return [each.offset() for each in read_messages(pipeline.servers, f"{name}._definitions")]
+
+    with ExitStack() as stack:
+        stack.enter_context(pipeline.running("users")).wait_until_caught_up()
+        admin = stack.enter_context(Admin(pipeline.servers))
+        lookups = waiting_lookups.WaitingLookups(
+            stack.enter_context(Brokers(Session(pipeline.servers)))
+        )
+        admin.create_topic(f"{name}_in")
+        admin.produce(f"{name}_in", [{"n": 1}])
+        query = Process()
+        query.start(partial(run_view, words), tmp_path / "query.log")
+        stack.callback(query.kill)
+        eventually(lambda: read_events(pipeline.servers, f"{name}_out"), "the join")
+        eventually(lambda: not lookups.may_wait_for([users]), "the end of the wait")
+        query.kill()
+        admin.produce(f"{name}_in", [{"n": 1}])
+        count = len(offsets())
+        # A transaction would put its marker between two heartbeats.
+        eventually(lambda: any(b == a + 1 for a, b in pairwise(offsets()[count:])), "heartbeats")
+        eventually(lambda: not lookups.may_wait_for(["other"]), "no wait for another capture")
 
 
 def test_definitions_of_0_5_0_get_small_segments(pipeline: Pipeline) -> None:

@@ -49,6 +49,7 @@ The topics:
     state.py           PURE: what a capture stores in its own topic
     writer.py          commits events and state in one transaction
     checkpoints.py     tells readers where the last whole transaction ends, and its time
+    waiting_lookups.py finds out whether a query waits for that time
     topics.py          creates topics, and checks that they end with the committed records
     topic_configs.py   changes the configs that the capture chose, when a key comes or goes
 

@@ -174,6 +174,7 @@ class Stream:
             self.finish()
             raise Stopped
         self._writer.checkpoints.probe(self._database.wal_lsn)
+        self._writer.send_idle_heartbeat(self._decoder.position)
         if self._is_commit_due():
             self._commit()
         self.keep_alive()

@@ -6,6 +6,7 @@ end, as in a power failure, before it commits anything after the gap.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -13,11 +14,14 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from raftlog.admin.queries.offsets import LATEST, OffsetAt, list_offsets
+from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import NotFound, Unreachable
+from raftlog.client.deadlines import until
+from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.writer import TransactionalWriter
+from raftlog.protocol import batches
 from raftlog.records.captured.definitions import (
     Cut,
     Definition,
@@ -26,16 +30,19 @@ from raftlog.records.captured.definitions import (
     key_of,
 )
 from raftlog.records.sending.producers import QUEUE_KIB_MAX
+from raftlog.system.clocks import monotonic_s
 
 from .checkpoints import Checkpoints
 from .events import BATCH_BYTES_MAX, Batch, Record
 from .state import LastRecord, Position, Remains, TableState, state_partition
 from .topics import checksum_of, partition_problem, read_state
+from .waiting_lookups import WaitingLookups
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
 
 REQUEST_BYTES_MAX: Final = 1_000_000  # This is librdkafka's `batch.size`.
+HEARTBEAT_S_MAX: Final = 1.0  # The wait for a heartbeat outside a transaction.
 SETTINGS: Final = {
     "linger.ms": 100,  # Each commit flushes, so no record waits this long.
     "message.max.bytes": 1_000_000_000,  # The topic decides what is too large.
@@ -62,7 +69,6 @@ class Writer:
         is_continuous: bool = True,
     ) -> None:
         self.batch = Batch()
-        self.checkpoints = Checkpoints(name, is_continuous=is_continuous)
         self._brokers = brokers
         self._name = name
         self._state_topic = state_partition(name).topic
@@ -70,6 +76,9 @@ class Writer:
         self._restarted: set[TopicName] = set()
         self._completed: set[str] = set()
         self._definitions: dict[TopicName, Definition] = {}  # Those that this writer has sent.
+        is_awaited = partial(WaitingLookups(brokers).may_wait_for, self._definitions.keys())
+        self.checkpoints = Checkpoints(name, is_continuous=is_continuous, is_awaited=is_awaited)
+        self._heartbeats: PartitionClient | None = None
         self._writer = TransactionalWriter(
             brokers.session,
             self._state_topic,
@@ -87,6 +96,27 @@ class Writer:
     def has_heartbeat_at(self, position: Position) -> bool:
         """True if a commit at this position would publish a heartbeat."""
         return bool(self._definitions) and self.checkpoints.has_heartbeat_at(position)
+
+    def send_idle_heartbeat(self, position: Position) -> None:
+        """Send a due heartbeat without a transaction, if the last commit has all up to `position`.
+
+        It needs no fencing, because it stays true whatever a later writer commits.
+        """
+        is_whole = self.state.position.change_count is None
+        if is_whole and self.has_heartbeat_at(position) and not self.has_changes:
+            try:
+                self.checkpoints.send_heartbeat(self._write_heartbeat)
+            except ClientError:  # The next commit sends it, or explains the error.
+                self._heartbeats = None
+
+    def _write_heartbeat(self, key: bytes, value: bytes) -> None:
+        assert self.state.identity is not None
+        if self._heartbeats is None:
+            topic = definitions_topic(self.state.identity.prefix)
+            self._heartbeats = PartitionClient(self._brokers, TopicPartition(topic, 0))
+        record = batches.Record(0, time.time_ns() // 1_000_000, key, value)
+        with until(monotonic_s() + HEARTBEAT_S_MAX):
+            self._heartbeats.write([record], batches.Compression.NONE)
 
     def restart_topic(self, topic: TopicName) -> None:
         """Skip the check of a topic's last records, because the batch has a truncation for it."""
@@ -106,6 +136,7 @@ class Writer:
 
     def commit(self) -> int:
         """Commit the batch and the state. Return the number of records that the batch had."""
+        self.send_idle_heartbeat(self.state.position)
         if not (self.has_changes or self.has_heartbeat_at(self.state.position)):
             return 0
         count = sum(map(len, self.batch.records.values()))

@@ -21,6 +21,10 @@ if TYPE_CHECKING:
 # Without windows, these columns become parts of the new record.
 WRITTEN_COLUMNS: Final = (KEY, TIMESTAMP, HEADERS, TOMBSTONE)
 ALL_TIME: Final = -1  # The terminal shows a view as one window with this start.
+INCOMPLETE: Final = (
+    "the view is incomplete until its step ends: the rows take too long for one transaction, so "
+    "the target gets them in parts. To avoid that, raise the brokers' transaction.max.timeout.ms"
+)
 
 Reasons: TypeAlias = dict[tuple[int, int], str]  # Why records are bad, by partition and offset.
 # The first offset of a window's records in each partition. Retention deletes these first.
@@ -55,6 +59,8 @@ class Output:
 
     is_view = False  # A view sets it before `start`.
     staged_count = 0  # It grows while the rows of a view are read, encoded or sent.
+    is_in_long_step = False  # True while a view sends more than a usual transaction can take.
+    is_partial = False  # True while the target of a view has only a part of a step.
     problems: Sequence[Problem] = ()
     time_problem: Problem | None = None  # Set if the last rows are in improbable windows.
     # The windows whose rows come from records after the position, as after a restore.

@@ -42,7 +42,7 @@ from .lookups import Lookups
 from .losses import Losses
 from .named_topics import zone_warnings
 from .options import Options, group_of, rights_text
-from .output import BadRecord, Output, Reasons
+from .output import INCOMPLETE, BadRecord, Output, Reasons
 from .position import Facts, Position
 from .query import Query
 from .redo import redo
@@ -178,6 +178,8 @@ class ContinuousQuery:
         reasons = list(self._lookups.problems) if self._lookups else []
         if self._view and self._view.problem:
             reasons.append(self._view.problem)
+        if self._output.is_partial:
+            reasons.append(INCOMPLETE)
         problems += [Problem(Cause.DIFFERS, target, reason) for reason in reasons if target]
         problems += [each for watch in self._fields.values() for each in watch.problems]
         awaited = self._view.awaited_table if self._view else None
@@ -202,8 +204,9 @@ class ContinuousQuery:
         )
 
     def _prepared_count(self) -> int:
-        """Measure the work of a start, which may take long and moves no offset."""
-        if self._done_s is not None or self._lookups is None or self._retries.failure:
+        """Measure the work of a start or a long step, which moves no offset until it ends."""
+        is_usual_step = self._done_s is not None and not self._output.is_in_long_step
+        if is_usual_step or self._lookups is None or self._retries.failure:
             return 0
         read_count = sum(table.read_count for table in self._lookups.tables)
         return self._redone_count + read_count + self._output.staged_count

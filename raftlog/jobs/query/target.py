@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -19,7 +20,12 @@ from raftlog.codes import Code
 from raftlog.ids import STEP_HEADER, WINDOW_HEADER
 from raftlog.jobs.runtime.consent import Doubt, event_of
 from raftlog.jobs.runtime.work import Fenced, Link, PossibleLoss, PossiblyTruncated
-from raftlog.jobs.runtime.writer import TRANSACTION_S_MAX, TransactionalWriter
+from raftlog.jobs.runtime.writer import (
+    TRANSACTION_S_MAX,
+    TimeoutRefused,
+    TransactionalWriter,
+    timeout_limit_s,
+)
 from raftlog.pipeline.gaps import clear_gap, note_gap
 from raftlog.pipeline.positions import Retention
 from raftlog.pipeline.problems import Cause, Problem
@@ -40,7 +46,7 @@ from . import set_aside, target_topic
 from .continuation import change_text, layout_of, position_to_continue
 from .grid import Grid
 from .options import Options, group_of
-from .output import BadRecord, Firsts, Output
+from .output import INCOMPLETE, BadRecord, Firsts, Output
 from .position import Position, of_other_sources, position_in
 from .retention import retention_problems
 from .row_records import RowRecords
@@ -53,7 +59,8 @@ from .window_rows import WindowRows
 from .windows import is_cut
 
 REFRESH_S: Final = 2.0  # The job notices this soon that its bad records were deleted.
-SENDING_S_MAX: Final = TRANSACTION_S_MAX * 2 / 3  # The rest is for a batch and the commit.
+COMMIT_S: Final = 20  # This much of a transaction's time is left for a batch and the commit.
+ESTIMATE_AFTER_S: Final = 5.0  # After sending for this long, a view estimates its whole step.
 AHEAD: Final = "that are newer than the offsets, as after a restore or a failover"
 ADVICE: Final[Mapping[int, str]] = {
     Code.MESSAGE_TOO_LARGE: "raise max.message.bytes of the topic",
@@ -68,6 +75,10 @@ ADVICE: Final[Mapping[int, str]] = {
         "or raise the brokers' offset.metadata.max.bytes"
     ),
 }
+
+
+class _TooSlow(Exception):
+    """The rows of a view need more time than a usual transaction has."""
 
 
 class Target(Output):
@@ -102,6 +113,8 @@ class Target(Output):
                 f"another instance has taken over writing {self._name}, so this one ends. "
                 "Nothing is lost"
             )
+        self.is_partial = stored is not None and stored.facts.is_partial
+        self.is_in_long_step = False
         return position_to_continue(self._options, stored, fingerprint, self._tail().step, source)
 
     def _check_source(self, name: str) -> None:
@@ -130,20 +143,13 @@ class Target(Output):
         session = self._client.session()
         self._expiry_configs = partial(expiry_configs, session)  # They may change during the run.
         self._partitioner = choose_partitioner(None, session.properties)
-        self._transactions = TransactionalWriter(
-            session,
-            self._group,
-            [self._name],
-            message_bytes_max=int(configs[SIZE_LIMIT]),
-            settings={"partitioner": self._partitioner},
-            advice=ADVICE,
-            on_wait=lambda _waited_s: self._events.polling(),
-        )
+        self._transactions = self._new_writer(TRANSACTION_S_MAX)
 
         # Until it was fenced, the last instance may have committed more.
         self._topic = target_topic.settled(self._client, self._name, self._events)
         commits = stable_commits_of(self._client.brokers, self._group)
         stored = position_in(commits, source.name)
+        self._last_commit = _author_of(stored)
         tail = self._tail()
         last_step = tail.step
         continued = position_to_continue(
@@ -189,6 +195,22 @@ class Target(Output):
         self.problems = self._set_aside.problems
         self._committed = position
         return position
+
+    def _new_writer(self, timeout_s: int) -> TransactionalWriter:
+        return TransactionalWriter(
+            self._client.session(),
+            self._group,
+            [self._name],
+            message_bytes_max=int(self._configs[SIZE_LIMIT]),
+            timeout_s=timeout_s,
+            # An outage must show as soon in a long transaction as in a usual one.
+            settings={
+                "partitioner": self._partitioner,
+                "message.timeout.ms": TRANSACTION_S_MAX * 1000,
+            },
+            advice=ADVICE,
+            on_wait=lambda _waited_s: self._events.polling(),
+        )
 
     # --- rows that do not match the offsets ---
 
@@ -421,30 +443,79 @@ class Target(Output):
             self._send_position(position, has_rows=bool(rows))
 
     def _write_view(self, position: Position) -> None:
-        """Write one transaction, or several if it would expire. Only the last moves the offsets."""
-        batch = next(self._view_records, None)
-        has_rows = batch is not None
-        self._step += has_rows
+        """Write one transaction, if the cluster allows that.
+
+        After a kill, readers wait until the open transaction expires. So only a step that has
+        proved too slow gets a long timeout.
+        """
+        batches = list(map(self._staged, self._view_records))
+        self._view_records = iter(())
+        self._step += bool(batches)
+        with suppress(_TooSlow):
+            self._commit_batches(deque(batches), position, TRANSACTION_S_MAX)
+            return
+        self.is_in_long_step = True
+        timeout_s = self._use_longest_timeout()
+        unsent = deque(batches)
+        while unsent:
+            self._commit_batches(unsent, position, timeout_s)
+        self._use_timeout(TRANSACTION_S_MAX)
+        self.is_in_long_step = False
+
+    def _commit_batches(
+        self, unsent: deque[pa.RecordBatch], position: Position, timeout_s: int
+    ) -> None:
+        """Commit as many batches as the time allows. Only the last one moves the offsets."""
+        has_rows = bool(unsent)
+        with self._transactions.transaction() as produce:
+            self._send_for(timeout_s - COMMIT_S, produce, unsent)
+            if unsent:
+                self.is_partial = True
+                self._events.warn(INCOMPLETE)
+                position = self._committed.with_facts(is_partial=True)
+            position = self._to_commit(position)
+            self._send_position(position, has_rows=has_rows)
+        self._committed = position
+        self._last_commit = _author_of(position)
+        self._has_claimed = True
+        self.is_partial = position.facts.is_partial
+
+    def _send_for(
+        self, duration_s: float, produce: Callable[..., object], unsent: deque[pa.RecordBatch]
+    ) -> None:
+        """Send batches until the time is over. A usual step raises _TooSlow instead."""
         step = (STEP_HEADER, b"%d" % self._step)
         headers = [(WINDOW_HEADER, b""), *self._row_records.headers, step]
-        while True:
-            deadline_s = time.monotonic() + SENDING_S_MAX
-            with self._transactions.transaction() as produce:
-                while batch is not None:
-                    self._send_batch(produce, self._staged(batch), headers)
-                    if (batch := next(self._view_records, None)) is not None:
-                        self._transactions.flush()
-                    if time.monotonic() >= deadline_s:
-                        break
-                if batch is None:
-                    self._committed = position
-                self._send_position(self._to_commit(self._committed), has_rows=has_rows)
-            if batch is None:
+        began_s = time.monotonic()
+        count = len(unsent)
+        while unsent:
+            self._send_batch(produce, self._staged(unsent.popleft()), headers)
+            if not unsent:
                 return
-            self._has_claimed = True
-            self._events.warn(
-                f"the rows take too long for one transaction, so {self._name} gets them in parts"
-            )
+            self._transactions.flush()
+            took_s = time.monotonic() - began_s
+            estimate_s = took_s * count / (count - len(unsent))
+            if not self.is_in_long_step and took_s >= ESTIMATE_AFTER_S and estimate_s >= duration_s:
+                raise _TooSlow
+            if took_s >= duration_s:
+                return
+
+    def _use_longest_timeout(self) -> int:
+        timeout_s = timeout_limit_s(self._client.brokers, self._group)
+        while timeout_s > TRANSACTION_S_MAX:
+            with suppress(TimeoutRefused):  # ACLs may have hidden a lower limit.
+                return self._use_timeout(timeout_s)
+            timeout_s = timeout_s * 2 // 3
+        return self._use_timeout(TRANSACTION_S_MAX)
+
+    def _use_timeout(self, timeout_s: int) -> int:
+        """Replace the writer, and return its timeout."""
+        self._transactions = self._new_writer(timeout_s)
+        # The new writer is not fenced, even if another instance has just fenced the old one.
+        stored = position_in(stable_commits_of(self._client.brokers, self._group), self._source)
+        if _author_of(stored) != self._last_commit:
+            raise Unreachable(f"another instance has just begun to write {self._name}")
+        return timeout_s
 
     def _send_batch(
         self, produce: Callable[..., object], batch: pa.RecordBatch, headers: Headers
@@ -480,3 +551,8 @@ class Target(Output):
             self._refresh_s = time.monotonic() + REFRESH_S
             self._set_aside.refresh()
             self.problems = self._set_aside.problems
+
+
+def _author_of(position: Position | None) -> tuple[str, int] | None:
+    """Return the instance and the step that have committed a position."""
+    return None if position is None else (position.facts.writer, position.facts.step)

@@ -87,7 +87,8 @@ class View:
         if self._position and not self.problem and (is_changed or is_due):
             others = {name: offsets[name] for name in self._query.tables[1:]}
             position = self._source.position._replace(facts=self._position.facts, others=others)
-            self._output.commit(position.with_facts(source_id=str(self._source.topic.id)), ())
+            position = position.with_facts(source_id=str(self._source.topic.id), is_partial=False)
+            self._output.commit(position, ())
             self._committed = offsets
             self._commit_s = time.monotonic()
 
@@ -156,7 +157,9 @@ class View:
             has_meanings=bool(self._options.latest_rows),
         )
         others = {name: self._committed.get(name, {}) for name in self._query.tables[1:]}
-        offsets = self._committed.get(self._query.topic, first.offsets)
+        # Until the first result is whole, all records count as lag.
+        starts = {number: kept.start for number, kept in self._source.topic.offsets.items()}
+        offsets = self._committed.get(self._query.topic, starts)
         position = Position((self._stored or first).facts, offsets, others=others)
         # A field with only nulls so far is a string here, but the target must not declare that.
         untyped = [

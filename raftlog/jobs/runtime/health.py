@@ -10,7 +10,7 @@ import math
 from dataclasses import replace
 from typing import Final
 
-from raftlog.pipeline.problems import Problem
+from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import STUCK_AFTER_S, JobState
 from raftlog.text.display import duration_text
 
@@ -38,6 +38,9 @@ class Health:
         self.failed_s: float | None = None  # When the last failure was noted.
         self._failing_since_s: float | None = None  # None unless it is failing.
         self._has_ended = False
+        # True if the last failure came before the work had found its topics. That is usual for
+        # jobs that start together, and no longer of interest once the work runs.
+        self._was_too_early = False
 
     @property
     def _last_error(self) -> str | None:
@@ -49,6 +52,9 @@ class Health:
             self._progress_s = now_s
             self._failing_since_s = None
             self._stages_in_vain = False
+            if self._was_too_early and report.links:
+                self._last_failure = None
+                self.failed_s = None
         if report.staged_count > self._report.staged_count and not self._stages_in_vain:
             self._progress_s = now_s
             self._staged_s = now_s
@@ -75,6 +81,7 @@ class Health:
 
     def _fail(self, failure: Problem, now_s: float) -> None:
         self._last_failure = failure
+        self._was_too_early = not self.links and failure.code in (Cause.ERROR, Cause.TOPIC_MISSING)
         self.failed_s = now_s
         if self._failing_since_s is None:
             self._failing_since_s = now_s

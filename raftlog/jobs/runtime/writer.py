@@ -12,8 +12,11 @@ from contextlib import closing, contextmanager, suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
+from raftlog.admin.queries.configs import BROKER, visible_configs
 from raftlog.admin.queries.groups import Commit
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
+from raftlog.client.lookups import TRANSACTION
 from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.extras import needed_for
@@ -31,6 +34,8 @@ if TYPE_CHECKING:
 
 # After a job is killed, the consumers of its topics wait this long, unless it starts again.
 TRANSACTION_S_MAX: Final = 60
+TIMEOUT_LIMIT: Final = "transaction.max.timeout.ms"
+TIMEOUT_LIMIT_MS_DEFAULT: Final = 900_000
 ABORT_S_MAX: Final = 1.0
 BATCH_BYTES_MAX: Final = 1_000_000
 BATCH_MARGIN_BYTES: Final = 256  # Compression can make a batch a little larger.
@@ -45,6 +50,17 @@ LASTING_CODES: Final = (
 )
 
 
+class TimeoutRefused(Unreachable):
+    """The cluster does not allow such long transactions."""
+
+
+def timeout_limit_s(brokers: Brokers, transactional_id: str) -> int:
+    """Return the cluster's limit, or Kafka's default if that is hidden. Raises ClientError."""
+    node_id, _, _ = brokers.retry(lambda: brokers.coordinator(transactional_id, TRANSACTION))
+    (configs,) = visible_configs(brokers, BROKER, [str(node_id)], [TIMEOUT_LIMIT]).values()
+    return int(configs.get(TIMEOUT_LIMIT, TIMEOUT_LIMIT_MS_DEFAULT)) // 1000
+
+
 class TransactionalWriter:
     """One transactional producer. Creating it ends the transactions of all earlier ones.
 
@@ -54,6 +70,7 @@ class TransactionalWriter:
     Args:
         topics: Those that it will write. An error of no particular topic names the first.
         message_bytes_max: The smallest `max.message.bytes` of these topics.
+        timeout_s: How long a transaction may last.
         settings: They override the usual ones of librdkafka.
         advice: What to do about an error, by its code.
         on_wait: It gets the seconds for which the cluster has not answered, and may raise.
@@ -66,6 +83,7 @@ class TransactionalWriter:
         topics: Sequence[TopicName],
         *,
         message_bytes_max: int = RECORD_BYTES_MAX,
+        timeout_s: int = TRANSACTION_S_MAX,
         settings: Mapping[str, object] = {},
         advice: Mapping[int, str] = {},
         on_wait: Callable[[float], object] = lambda _waited_s: None,
@@ -81,7 +99,7 @@ class TransactionalWriter:
         self.on_delivery = partial(_note_refusal, self._refusals)
         usual = {
             "transactional.id": transactional_id,
-            "transaction.timeout.ms": TRANSACTION_S_MAX * 1000,
+            "transaction.timeout.ms": timeout_s * 1000,
             "compression.type": "lz4",
             "batch.size": max(min(message_bytes_max - BATCH_MARGIN_BYTES, BATCH_BYTES_MAX), 1),
             "linger.ms": LINGER_MS,
@@ -175,7 +193,9 @@ class TransactionalWriter:
         found = error_of_kind(error, f"can't write into {topic}: {reason}")
         is_lasting = error.code() in LASTING_CODES or isinstance(found, NotAuthorized)
         cause = failure_of(found).code
-        outcome = found if is_lasting else Unreachable(str(found))
+        is_too_long = error.code() == error.INVALID_TRANSACTION_TIMEOUT
+        transient = TimeoutRefused if is_too_long else Unreachable
+        outcome = found if is_lasting else transient(str(found))
         code = None if cause is Cause.ERROR else cause
         return explained(outcome, code, topic=topic, transactional_id=self._id)
 

@@ -14,10 +14,10 @@ import pyarrow as pa
 import pytest
 
 from raftlog import Record
-from raftlog.jobs.query import target, view_rows
+from raftlog.jobs.query import steps, target, view_rows
 from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import Query
-from raftlog.jobs.runtime.work import PossibleLoss, WorkReport
+from raftlog.jobs.runtime.work import PossibleLoss, Stopped, WorkReport
 from raftlog.records.captured.values import PLACEHOLDER
 from raftlog.records.sending.partitioners import SPLIT_KEY_ADVICE
 from tests.in_process import run_here
@@ -486,13 +486,59 @@ def test_a_large_value_outlasts_an_update_without_it(pipeline: Pipeline) -> None
         view.expect_problem("left out body")
 
 
-def test_a_result_that_outlasts_a_transaction_arrives_in_parts(
-    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(target, "SENDING_S_MAX", 0)
+@pytest.fixture
+def slow_view(pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+    """The options of a view whose three rows do not fit into a usual transaction."""
+    monkeypatch.setattr(target, "COMMIT_S", target.TRANSACTION_S_MAX)
+    monkeypatch.setattr(target, "ESTIMATE_AFTER_S", 0)
     monkeypatch.setattr(view_rows, "BATCH_ROWS", 1)
     pipeline.send(*(row(who, who=who, n=1) for who in "abc"))
-    with running(pipeline, TOTALS, latest=(pipeline.source,), key=("who",)) as run:
+    return {"latest": (pipeline.source,), "key": ("who",)}
+
+
+@pytest.mark.parametrize("is_limit_hidden", [False, True])
+def test_only_a_slow_step_gets_a_long_transaction(
+    pipeline: Pipeline,
+    slow_view: dict[str, Any],
+    monkeypatch: pytest.MonkeyPatch,
+    is_limit_hidden: bool,
+) -> None:
+    timeouts_s = []
+    new_writer = target.Target._new_writer
+
+    def note_timeout(self: target.Target, timeout_s: int) -> Any:
+        writer = new_writer(self, timeout_s)
+        timeouts_s.append(timeout_s)
+        return writer
+
+    monkeypatch.setattr(target.Target, "_new_writer", note_timeout)
+    if is_limit_hidden:
+        monkeypatch.setattr(target, "timeout_limit_s", lambda *_: 1350)
+    with running(pipeline, TOTALS, **slow_view) as run:
         run.expect(("a", 1), ("b", 1), ("c", 1))
         assert run.reports[-1].computes == "only the touched keys"
-    assert any("gets them in parts" in each for each in pipeline.warnings)
+    assert timeouts_s == [60, 900, 60]
+    assert len(pipeline.read()) == 3
+    assert "in parts" not in str(pipeline.warnings)
+
+
+def test_a_result_beyond_the_longest_transaction_is_incomplete_until_its_end(
+    pipeline: Pipeline, slow_view: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(target, "COMMIT_S", 900)
+    monkeypatch.setattr(steps, "REPORT_S", 0)
+    commit = target.Target._commit_batches
+
+    def stop_after_a_part(self: target.Target, *arguments: Any) -> None:
+        commit(self, *arguments)
+        assert not any(self._committed.offsets.values())
+        raise Stopped
+
+    with monkeypatch.context() as patch:
+        patch.setattr(target.Target, "_commit_batches", stop_after_a_part)
+        pipeline.follow(TOTALS, lambda: False, lambda _: None, **slow_view)
+    with running(pipeline, TOTALS, **slow_view) as run:
+        run.expect(("a", 1), ("b", 1), ("c", 1))
+        first = next(each for each in run.reports if each.lag_records)
+        assert "is incomplete" in str(first.differences)
+        assert not run.reports[-1].problems

@@ -1,0 +1,69 @@
+"""Finds out whether a query waits for a heartbeat. This only reads, so it wears out no disk.
+
+The report of a query names its stream and its lookups. Its offsets tell whether records wait.
+A wrong answer changes no result: it costs a heartbeat, or delays a record until the next one.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from typing import Final
+
+from raftlog.admin.queries.groups import commits_of, may_list_all_groups
+from raftlog.admin.queries.offsets import LATEST, known_offsets
+from raftlog.client.brokers import Brokers
+from raftlog.client.deadlines import until
+from raftlog.client.errors import ClientError
+from raftlog.ids import JOB_TOPIC_PREFIX, TopicName
+from raftlog.pipeline.reports import LIVE_STATES
+from raftlog.pipeline.status import REPORT_INTERVAL_S, read_statuses
+from raftlog.system.clocks import monotonic_s
+
+LOOK_S_MAX: Final = 0.5  # An offline topic of another job must not hold up the capture.
+
+
+class WaitingLookups:
+    def __init__(self, brokers: Brokers) -> None:
+        self._brokers = brokers
+        self._sees_jobs: bool | None = None
+        self._streams: dict[str, TopicName] | None = None  # By group. None if they are not known.
+        self._listed_s = -math.inf
+
+    def may_wait_for(self, topics: Collection[TopicName]) -> bool:
+        """True if a query that looks up one of these topics lags, or if that is not known."""
+        try:
+            with until(monotonic_s() + LOOK_S_MAX):
+                if monotonic_s() - self._listed_s >= REPORT_INTERVAL_S:
+                    self._listed_s = monotonic_s()
+                    self._streams = self._find_streams(topics)
+                if self._streams is not None:
+                    return any(self._lags(group, topic) for group, topic in self._streams.items())
+        except ClientError:
+            self._streams = None
+        return True
+
+    def _find_streams(self, topics: Collection[TopicName]) -> dict[str, TopicName] | None:
+        if self._sees_jobs is None:
+            self._sees_jobs = may_list_all_groups(self._brokers)
+        if not self._sees_jobs:
+            return None
+        names = [
+            each.name.removeprefix(JOB_TOPIC_PREFIX)
+            for each in self._brokers.metadata().topics
+            if each.name.startswith(JOB_TOPIC_PREFIX)
+        ]
+        return {
+            link.group: link.source
+            for job in read_statuses(self._brokers, names)
+            if job.kind == "sql" and job.state in LIVE_STATES
+            if any(each.group is None and each.source in topics for each in job.links)
+            for link in job.links
+            if link.group is not None
+        }
+
+    def _lags(self, group: str, topic: TopicName) -> bool:
+        offsets = {key: each.offset for key, each in commits_of(self._brokers, group).items()}
+        leaders = self._brokers.leaders([topic])
+        ends = known_offsets(self._brokers, list(leaders), LATEST, leaders=leaders)
+        return any(offsets.get(key, 0) < end for key, end in ends.items())
