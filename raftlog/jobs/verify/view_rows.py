@@ -32,7 +32,7 @@ INTERVAL: Final = re.compile(
 )
 
 
-class ViewRows(NamedTuple):
+class CommittedView(NamedTuple):
     keys: list[bytes]
     rows: list[dict[str, Any]]
     offsets: list[int]
@@ -78,7 +78,7 @@ class ViewRows(NamedTuple):
         return own, other
 
 
-def read_view(client: TableClient, target: str) -> ViewRows:
+def read_view(client: TableClient, target: str) -> CommittedView:
     """Return the last row of each key. Raises ClientError."""
     topic = settled(client, target, Events())
     latest: dict[bytes, tuple[bytes, int, bytes | None]] = {}
@@ -93,7 +93,7 @@ def read_view(client: TableClient, target: str) -> ViewRows:
                     latest[key] = record["value"], record["offset"], headers.get(TYPES_HEADER)
     declared = {header for _, _, header in latest.values() if header}
     fields = [field for header in declared for field in types_in(header)]
-    return ViewRows(
+    return CommittedView(
         keys=list(latest),
         rows=[_object_in(value) for value, _, _ in latest.values()],
         offsets=[offset for _, offset, _ in latest.values()],

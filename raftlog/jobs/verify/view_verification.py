@@ -39,7 +39,7 @@ from .sources import Source, find_sources
 from .suspects import Row, Suspects
 from .verification import NO_CAPTURE, OnProgress
 from .view_answer import Column, answer_to
-from .view_rows import ViewRows, read_view
+from .view_rows import CommittedView, read_view
 
 ROUNDS_MAX: Final = 10
 CLOCK_ROUNDS_MAX: Final = 3  # Each one waits until the view has been computed again.
@@ -163,7 +163,7 @@ class _Rounds:
         self._suspects = suspects
         self._plan: object = None  # Suspects of a round with other columns or keys are void.
 
-    def add(self, view: ViewRows, answer: Sequence[Column], *, may_decide: bool) -> None:
+    def add(self, view: CommittedView, answer: Sequence[Column], *, may_decide: bool) -> None:
         target = self.result.topic
         names = view.names_for(answer)
         key = view.key_among(names)
