@@ -48,24 +48,26 @@ VIEWS: Final = (
 def one_change(shop: Shop, *, runs: int, row_count: int) -> Iterator[Measure]:
     with shop.connect() as connection:
         connection.execute(CUSTOMERS)
-    small_ms: dict[View, float] = {}
+    small_ms: dict[View, list[float]] = {}
     for count in (row_count, 10 * row_count):
         shop.add_rows(count - shop.row_count, transaction_rows=count)
         prefix = f"rows{count}"
         with shop.capture(prefix, more_tables=["customers"]):
             for view in VIEWS:
-                change, *others = _costs(shop, view, prefix, runs)
-                yield from (change, *others)
-                cost_ms = statistics.median(change.samples)
+                measures = list(_costs(shop, view, prefix, runs))
+                yield from measures
+                changes = measures[: len(view.tables)]
+                costs_ms = [statistics.median(each.samples) for each in changes]
                 if count == row_count:
-                    small_ms[view] = cost_ms
+                    small_ms[view] = costs_ms
                     continue
                 refresh = _refresh(shop, view, runs)
                 yield refresh
-                share = 100 * cost_ms / statistics.median(refresh.samples)
-                yield Measure("  one change, against REFRESH", "%", "< 10", [share])
-                growth = cost_ms / small_ms[view]
-                yield Measure("  one change, against a tenth of the rows", "times", "< 2", [growth])
+                for table, large, small in zip(view.tables, costs_ms, small_ms[view], strict=True):
+                    what = f"  a change in {table}, against"
+                    share = 100 * large / statistics.median(refresh.samples)
+                    yield Measure(f"{what} REFRESH", "%", "< 10", [share])
+                    yield Measure(f"{what} a tenth of the rows", "times", "< 2", [large / small])
 
 
 def _costs(shop: Shop, view: View, prefix: str, runs: int) -> Iterator[Measure]:

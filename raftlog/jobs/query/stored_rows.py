@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Final
 
 import duckdb
 import pyarrow as pa
@@ -89,8 +89,9 @@ class StoredRows:
         elif len(ids):
             self._delete(f"using raftlog_given where {HAS_GIVEN_ID}", self._table_of(ids))
 
-    def remove_where(self, condition: str) -> None:
-        self._delete(f"where {condition}")
+    def remove_where(self, condition: str) -> pa.Table:
+        """Remove the rows that meet a condition, and return them."""
+        return self._delete(f"where {condition}")
 
     def _constant_of(self, row_id: pa.Scalar) -> str:
         blob = f"from_hex('{row_id.as_buffer().to_pybytes().hex()}')"
@@ -99,18 +100,19 @@ class StoredRows:
     def _table_of(self, ids: pa.Array) -> pa.Table:
         return pa.table({"raftlog id": ids.unique().cast(self.schema.field(ROW_ID).type)})
 
-    def _delete(self, clause: str, given: pa.Table | None = None) -> None:
+    def _delete(self, clause: str, given: pa.Table | None = None) -> pa.Table:
         if not self._count:
-            return
+            return pa.Table.from_batches([], self.schema)
         rows = self._fetch(f"delete from {self.name} {clause} returning * exclude ({HASH})", given)
         if not len(rows):
-            return
+            return rows
         self._count -= len(rows)
         self.size_bytes -= rows.nbytes
         self._deleted_bytes += rows.nbytes
         self._note(rows)
         if self._deleted_bytes > max(self.size_bytes // 2, DELETED_BYTES_MIN):
             self._compact()
+        return rows
 
     def _compact(self) -> None:
         """Copy the table, because a database in memory does not free deleted rows."""
@@ -129,15 +131,19 @@ class StoredRows:
         except (pa.ArrowException, ValueError):  # DuckDB does not return each type as it got it.
             self.changes = None
 
-    def _run(self, text: str, given: pa.Table | None = None) -> Any:
+    def _run(self, text: str, given: pa.Table | None = None) -> None:
         with machine_errors():
-            if given is not None:
-                self._database.register("raftlog_given", given)
-            return self._database.sql(text)
+            self._register(given)
+            self._database.execute(text)
 
     def _fetch(self, text: str, given: pa.Table | None = None) -> pa.Table:
         with machine_errors():
-            return self._run(text, given).to_arrow_table()
+            self._register(given)
+            return self._database.sql(text).to_arrow_table()
+
+    def _register(self, given: pa.Table | None) -> None:
+        if given is not None:
+            self._database.register("raftlog_given", given)
 
 
 def numbered_names(count: int) -> list[str]:

@@ -30,7 +30,13 @@ from raftlog.tables.changes.change import (
     RowId,
     completed,
 )
-from raftlog.tables.changes.layout import EVENT_US, ChangeLayout, Naming, declared_kinds
+from raftlog.tables.changes.layout import (
+    EVENT_US,
+    UNAVAILABLE,
+    ChangeLayout,
+    Naming,
+    declared_kinds,
+)
 from raftlog.tables.changes.meanings import Meanings, meanings_of
 from raftlog.tables.changes.null_word_rows import clear_null_words
 from raftlog.tables.changes.open_decimals import NUMERIC_TEXT, too_narrow, widened
@@ -219,6 +225,9 @@ class ChangedRows(TableRows):
         self._definition = definition
         self._defined = {column.field for column in columns}
         self._layout = ChangeLayout(is_upsert=True, columns=columns).declaring(declared, Naming())
+        self._unused = {each.field for each in self._layout.columns if not self._may_use(each.name)}
+        if self._may_use(UNAVAILABLE):  # This column tells about all fields.
+            self._unused.clear()
         self._horizon = NO_HORIZON
         self._on_null_word = null_word_warner(self._topic.name, self._warn)
         self._pending: list[pa.Table] = []  # Whole rows that are not stored yet, oldest first.
@@ -246,7 +255,9 @@ class ChangedRows(TableRows):
 
     def _applies_whole_rows(self, raw: pa.RecordBatch) -> bool:
         """Apply plain inserts and updates as columns. Return False if any event needs more care."""
-        whole = self._parser.parse_whole_rows(raw) if self._horizon == NO_HORIZON else None
+        if self._horizon != NO_HORIZON:
+            return False
+        whole = self._parser.parse_whole_rows(raw, self._unused)
         if whole is None or not self._layout.fits(whole.form, Naming()):
             return False
         rows = table_of_whole(raw, whole, self._layout_for([]))

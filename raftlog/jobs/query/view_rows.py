@@ -19,7 +19,7 @@ from raftlog.records.text.lines import ANY_PARTITION
 
 from .row_records import KeysAndValues
 from .stored_rows import BATCH_ROWS, ROW_ID, StoredRows, machine_errors, numbered_names
-from .window_rows import places_in, refuse_duplicate_keys
+from .window_rows import DuplicateKey, places_in, refuse_duplicate_keys
 
 DIGEST_BYTES: Final = 12  # DuckDB keeps up to 12 bytes without a pointer.
 WRITTEN: Final = pa.schema({ROW_ID: pa.binary(), "digest": pa.binary()})
@@ -67,7 +67,19 @@ class ViewRows:
         `rows` replace the rows that meet the condition `scope`, or else all. After a duplicate key,
         nothing has changed.
         """
-        old, places = self._compare(rows, scope)
+        if scope is None:
+            return self._replace(rows, removed=None)
+        # This scans the result once. Reading the rows and removing them later would scan it twice.
+        removed = self._written.remove_where(scope)
+        try:
+            return self._replace(rows, removed=removed)
+        except DuplicateKey:
+            self._written.add(removed)
+            raise
+
+    def _replace(self, rows: pa.Table, *, removed: pa.Table | None) -> Iterator[pa.RecordBatch]:
+        """Store `rows` in place of the rows that were just `removed`, or else in place of all."""
+        old, places = self._compare(rows, removed)
         is_new = places < 0
         kept = places[~is_new]
         fresh_rows = _filtered(rows, is_new)
@@ -75,7 +87,8 @@ class ViewRows:
         before = pc.index_in(fresh[ROW_ID], old[ROW_ID])
 
         keys = [*old[ROW_ID].take(kept).chunks, *fresh[ROW_ID].chunks]
-        if scope and before.null_count:  # A row outside the scope may have the same encoded key.
+        # A row outside the scope may have the same encoded key.
+        if removed is not None and before.null_count:
             added = fresh[ROW_ID].filter(before.is_null())
             keys += self._written.find([ROW_ID], added)[ROW_ID].cast(pa.binary()).chunks
         all_keys = pa.chunked_array(keys, pa.binary())
@@ -85,7 +98,11 @@ class ViewRows:
 
         is_replaced = np.ones(len(old), bool)
         is_replaced[kept] = False
-        self._store(fresh_rows, fresh, replaced=old[ROW_ID].filter(is_replaced))
+        if removed is None and rows.schema == self._schema:
+            self._written.remove(old[ROW_ID].filter(is_replaced))
+        elif removed is not None and len(kept):
+            self._written.add(removed.take(kept))
+        self._store(fresh_rows, fresh)
 
         is_gone = is_replaced.copy()
         is_gone[before.drop_null().to_numpy()] = False
@@ -95,13 +112,15 @@ class ViewRows:
         records = pa.concat_tables([tombstones, _filtered(fresh, differs.to_numpy())])
         return map(self._with_partitions, filter(len, records.to_batches(BATCH_ROWS)))
 
-    def _compare(self, rows: pa.Table, scope: str | None) -> tuple[pa.Table, np.ndarray]:
+    def _compare(self, rows: pa.Table, removed: pa.Table | None) -> tuple[pa.Table, np.ndarray]:
         """Return the old records, and for each row the index of an equal old one, or -1."""
         places = np.full(len(rows), -1)
-        if self._schema is None:
+        if removed is not None:
+            old = removed
+        elif self._schema is None:
             old = self._recalled.select(WRITTEN.names, "digest is not null")
         else:
-            old = self._written.select(self._written.schema.names, scope or "true")
+            old = self._written.select(self._written.schema.names)
         if rows.schema == self._schema:
             with machine_errors():
                 places = places_in(self._database, old.drop_columns(WRITTEN.names), rows)
@@ -112,7 +131,7 @@ class ViewRows:
             keys, values = self._encode(rows[start : start + BATCH_ROWS])
             yield pa.record_batch([keys, _digests(values), values], schema=ENCODED)
 
-    def _store(self, rows: pa.Table, encoded: pa.Table, *, replaced: pa.ChunkedArray) -> None:
+    def _store(self, rows: pa.Table, encoded: pa.Table) -> None:
         columns = [*rows.columns, *encoded.select(WRITTEN.names).columns]
         written = pa.table(columns, [*numbered_names(rows.num_columns), *WRITTEN.names])
         if rows.schema != self._schema:
@@ -120,7 +139,6 @@ class ViewRows:
             self._written.reset(written.schema)
             if not self._has_partitions:
                 self._recalled.reset(RECALLED)
-        self._written.remove(replaced)
         self._written.add(written)
 
     def _with_partitions(self, records: pa.RecordBatch) -> pa.RecordBatch:

@@ -8,7 +8,7 @@ and else the values.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -166,11 +166,13 @@ class ChangeParser:
             change.timestamp_ms = NO_TIME
         return changes
 
-    def parse_whole_rows(self, raw: pa.RecordBatch) -> WholeRows | None:
+    def parse_whole_rows(
+        self, raw: pa.RecordBatch, unused: Collection[str] = ()
+    ) -> WholeRows | None:
         """Return the values that `parse` would find, as columns, or else None.
 
         All records must be inserts, updates or snapshot rows from `raftlog capture`, with the same
-        header, a key that needs no decoding, and no placeholder.
+        header, a key that needs no decoding, and no placeholder. The fields `unused` are left out.
         """
         if self._declared or raw["value"].null_count or raw["key"].null_count:
             return None
@@ -184,7 +186,7 @@ class ChangeParser:
         try:
             plan = self._plan(header, schema=None, is_envelope=True, names=(), classes=())
             assert not plan.conversions  # With this header, only a declared kind needs one.
-            return whole_rows(_values_of(raw), plan.form, plan.suspects)
+            return whole_rows(_values_of(raw), plan.form, plan.suspects, unused)
         except UNREADABLE:
             return None
 

@@ -7,7 +7,7 @@ faster than a dict and a `Change` for each record. One other record leaves the c
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import lru_cache
 from itertools import chain
 from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar
@@ -46,22 +46,26 @@ class WholeRows(NamedTuple):
     columns: dict[str, list[Any]]  # By field.
 
 
-def whole_rows(values: Iterable[bytes], form: Form, suspects: tuple[str, ...]) -> WholeRows | None:
+def whole_rows(
+    values: Iterable[bytes], form: Form, suspects: tuple[str, ...], unused: Collection[str]
+) -> WholeRows | None:
     """Return the events as columns, or None if a row may have a placeholder.
 
     Also return None if `form` has no fields, or too many. In the fields `suspects`, a placeholder
     may be base64, a list or JSON.
     Raises one of UNREADABLE if a value is not an envelope with exactly the fields of `form`.
+    The fields `unused` are skipped without a check, and so is then any field that `form` lacks.
     """
-    fields = tuple(form.kinds)
-    if not 0 < len(fields) <= COLUMNS_MAX:
+    if not 0 < len(form.kinds) <= COLUMNS_MAX:
         return None
-    envelopes = list(map(_decoder_for(fields).decode, values))
+    fields = tuple(field for field in form.kinds if field not in unused)
+    decoder = _decoder_for(fields, skips_others=len(fields) < len(form.kinds))
+    envelopes = list(map(decoder.decode, values))
     rows = [each.after for each in envelopes]
     cells = list(chain.from_iterable(map(msgspec.structs.astuple, rows)))
     columns = {field: cells[index :: len(fields)] for index, field in enumerate(fields)}
 
-    suspected = chain.from_iterable(columns[field] for field in suspects)
+    suspected = chain.from_iterable(columns.get(field, ()) for field in suspects)
     if PLACEHOLDER in cells or any(cell in PLACEHOLDERS for cell in suspected):
         return None
     ops: list[str] = [each.op for each in envelopes]
@@ -69,11 +73,13 @@ def whole_rows(values: Iterable[bytes], form: Form, suspects: tuple[str, ...]) -
 
 
 @lru_cache(DECODERS_KEPT_MAX)
-def _decoder_for(fields: tuple[str, ...]) -> msgspec.json.Decoder[_Envelope[Any]]:
+def _decoder_for(
+    fields: tuple[str, ...], *, skips_others: bool
+) -> msgspec.json.Decoder[_Envelope[Any]]:
     # The name of a field need not be a Python identifier.
     attributes = {f"field_{index}": field for index, field in enumerate(fields)}
     row_type = msgspec.defstruct(
-        "Row", list(attributes), rename=attributes, forbid_unknown_fields=True, gc=False
+        "Row", list(attributes), rename=attributes, forbid_unknown_fields=not skips_others, gc=False
     )
     # A fraction keeps its digits.
     return msgspec.json.Decoder(_Envelope[row_type], float_hook=Raw)  # type: ignore[valid-type]
