@@ -99,18 +99,24 @@ class TableClient(RecordAdmin):
             raise InvalidArgument(f"a table is one topic, so {name!r} can't be a pattern")
         # Get the topic id before the offsets, so that the reader notices if the topic is deleted
         # and created again in between.
+        topic_id, chosen, leaders = self._look_up(name, partitions)
+        bounds = bounds_of(self._brokers, chosen, is_committed=True, leaders=leaders)
+        return Topic(name, topic_id, {key.partition: range(*bounds[key]) for key in chosen})
+
+    def id_and_partition_count(self, name: str) -> tuple[TopicId, int]:
+        """Return these facts of `find` without its requests for offsets."""
+        topic_id, chosen, _ = self._look_up(name, None)
+        return topic_id, len(chosen)
+
+    def _look_up(
+        self, name: str, partitions: int | Iterable[int] | None
+    ) -> tuple[TopicId, list[TopicPartition], Leaders]:
         metadata = self._brokers.retry(lambda: self._brokers.metadata([name]))
         described = topics_of(metadata, internal=True)
         chosen = partitions_of(self._brokers, [name], partitions, metadata)
         if name not in described:
             raise no_such_topic(name)
-        leaders = leaders_or_errors(metadata)
-        bounds = bounds_of(self._brokers, chosen, is_committed=True, leaders=leaders)
-        return Topic(
-            name,
-            described[name].topic_id or NO_UUID,
-            {key.partition: range(*bounds[key]) for key in chosen},
-        )
+        return described[name].topic_id or NO_UUID, chosen, leaders_or_errors(metadata)
 
     def moves_of(self, name: str) -> dict[str, dict[int, int]]:
         """Return the topics that a topic continues, as `shared_ends` does."""

@@ -457,12 +457,13 @@ class Target(Output):
                 produce(self._name, value, key, partition, headers=headers)
 
     def _send_position(self, position: Position, *, has_rows: bool) -> None:
-        # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
-        found = self._client.find(self._name) if has_rows else self._topic
-        if found.id != self._topic.id:
-            raise Unreachable(f"{self._name} was deleted")
-        if len(found.offsets) != len(self._topic.offsets):  # A start finds each key again.
-            raise Unreachable(f"{self._name} has new partitions")
+        if has_rows:
+            topic_id, partition_count = self._client.id_and_partition_count(self._name)
+            # librdkafka finds a topic by its name, but a new topic of that name needs all rows.
+            if topic_id != self._topic.id:
+                raise Unreachable(f"{self._name} was deleted")
+            if partition_count != len(self._topic.offsets):  # A start finds each key again.
+                raise Unreachable(f"{self._name} has new partitions")
         self._transactions.send_offsets(position.commits(self._source))
 
     def _send(
