@@ -215,6 +215,8 @@ def has_header(raw: pa.RecordBatch, part: Part) -> np.ndarray:
 def last_headers(raw: pa.RecordBatch, name: str) -> list[bytes | None]:
     """Return the last header with this name of each record. Equal ones are the same object."""
     headers = raw["headers"]
+    if len(raw) == 1:  # Python is faster here than several calls of Arrow.
+        return [{pair["key"]: pair["value"] for pair in headers[0].as_py() or ()}.get(name)]
     pairs = headers.flatten()
     is_named = pc.equal(pairs.field("key"), name)
     if not is_named.true_count:
@@ -223,7 +225,7 @@ def last_headers(raw: pa.RecordBatch, name: str) -> list[bytes | None]:
     choices = [*values.dictionary.to_pylist(), None]
     indexes = np.full(len(raw), -1)
     indexes[pc.list_parent_indices(headers).filter(is_named).to_numpy()] = values.indices.to_numpy()
-    return [choices[index] for index in indexes.tolist()]
+    return list(np.array(choices, object)[indexes].tolist())
 
 
 def kind_of(schema: Format) -> str:

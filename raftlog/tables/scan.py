@@ -19,11 +19,12 @@ from raftlog.records.fetching.unpacking import Batches, Packed
 from raftlog.records.reading.reader import READ_COMMITTED, Events, Reader
 from raftlog.records.text.lines import Consumed
 
-from .unpacking import unpack
+from .unpacking import unpack, unpack_one_by_one
 
 Offsets: TypeAlias = Mapping[int, range]  # By partition.
 
 ROWS_MAX: Final = 16_384  # The limit for one chunk.
+FEW_ROWS_MAX: Final = 10  # So few records are unpacked faster one by one.
 BYTES_MAX: Final = 8 * 2**20  # A chunk ends with the batch that exceeds this size.
 CELLS_MAX: Final = 2**21  # A batch of a table with very many columns has fewer rows.
 # The limit for the bytes of a batch times the fields of a list's item, because each byte may be an
@@ -161,7 +162,8 @@ class Scanner:
             if covered[key.partition] < each.stop
         }
         if ends:
-            yield from _cut(unpack(parts), covered, ends, rows_max, part_bytes)
+            batch = unpack_one_by_one(parts) if rows <= FEW_ROWS_MAX else unpack(parts)
+            yield from _cut(batch, covered, ends, rows_max, part_bytes)
 
 
 def _cut(

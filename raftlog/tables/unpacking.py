@@ -57,7 +57,11 @@ def unpack(parts: Sequence[Packed | Consumed]) -> pa.RecordBatch:
             found = None
         if found is not None:
             return found
+    return unpack_one_by_one(parts)
 
+
+def unpack_one_by_one(parts: Sequence[Packed | Consumed]) -> pa.RecordBatch:
+    """Return the same as `unpack`. For a few records, this saves its fixed cost of about 1 ms."""
     records = [
         record
         for part in parts

@@ -78,6 +78,8 @@ def test_columns_give_the_same_rows_as_changes(seed: int) -> None:
         if whole is None:
             continue
         compared_count += 1
+        assert parser.parse_whole_rows(raw, ["a note"]).columns == {"id": whole.columns["id"]}
+        assert parser.parse_whole_rows(raw, whole.columns).times_us == whole.times_us
         changes = parser.parse(raw)
         assert all(each.error is None and each.form.kinds == whole.form.kinds for each in changes)
 

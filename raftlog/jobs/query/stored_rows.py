@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
@@ -24,6 +25,19 @@ DELETED_BYTES_MIN: Final = 8 * 2**20  # Less is not worth a copy of the table.
 BATCH_ROWS: Final = 16_384
 
 
+class _Inbox:
+    """Rows that DuckDB reads anew in each statement. Registering a table would cost 0.6 ms."""
+
+    def __init__(self, schema: pa.Schema) -> None:
+        self.rows = pa.Table.from_batches([], schema)
+
+    def __arrow_c_schema__(self) -> object:
+        return self.rows.schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self.rows.__arrow_c_stream__(requested_schema)
+
+
 class StoredRows:
     """Rows with a column ROW_ID. Call `reset` first. All methods raise ClientError."""
 
@@ -34,6 +48,8 @@ class StoredRows:
         # The rows that were added or removed since `track_changes`, or None if they are unknown.
         self.changes: list[pa.Table] | None = None
         self._database = database
+        self._inbox = _Inbox(self.schema)
+        self._inbox_name = f"raftlog new rows of {name}"
         self._count = 0
         self._deleted_bytes = 0
 
@@ -59,7 +75,14 @@ class StoredRows:
     def add(self, rows: pa.Table) -> None:
         if not len(rows):
             return
-        self._run(f'insert into {self.name} select *, hash("{ROW_ID}") from raftlog_given', rows)
+        if rows.schema != self._inbox.rows.schema:
+            self._inbox = _Inbox(rows.schema)
+            with machine_errors():
+                self._database.register(self._inbox_name, self._inbox)
+        self._inbox.rows = rows
+        inbox = quoted_name(self._inbox_name)
+        self._run(f'insert into {self.name} select *, hash("{ROW_ID}") from {inbox}')
+        self._inbox.rows = pa.Table.from_batches([], rows.schema)  # Free their memory.
         self._count += len(rows)
         self.size_bytes += rows.nbytes
         self._note(rows)
@@ -103,7 +126,10 @@ class StoredRows:
     def _delete(self, clause: str, given: pa.Table | None = None) -> pa.Table:
         if not self._count:
             return pa.Table.from_batches([], self.schema)
-        rows = self._fetch(f"delete from {self.name} {clause} returning * exclude ({HASH})", given)
+        self._run(f"delete from {self.name} {clause} returning * exclude ({HASH})", given)
+        # DuckDB advises `sql`. For a DELETE, that also copies the rows, and takes 0.7 ms longer.
+        with machine_errors(), warnings.catch_warnings(action="ignore", category=UserWarning):
+            rows = self._database.to_arrow_table()
         if not len(rows):
             return rows
         self._count -= len(rows)

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
@@ -516,8 +517,8 @@ def _is_time_out_of_range(raw: pa.RecordBatch) -> np.ndarray:
 def _values_of(raw: pa.RecordBatch) -> Iterator[bytes]:
     """Copy only a few values at a time, so that they stay in the CPU's cache."""
     values = raw["value"]
-    for start in range(0, len(values), COPIED_VALUES_MAX):
-        yield from values.slice(start, COPIED_VALUES_MAX).to_pylist()
+    starts = range(0, len(values), COPIED_VALUES_MAX)
+    return chain.from_iterable(values.slice(at, COPIED_VALUES_MAX).to_pylist() for at in starts)
 
 
 def _text_keys(raw: pa.RecordBatch) -> pa.StringArray | None:

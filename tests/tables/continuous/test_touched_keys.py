@@ -8,7 +8,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from raftlog.jobs.query import stored_rows, window_rows
+from raftlog.jobs.query import stored_rows, touched_keys, window_rows
 from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import RECORD_ERRORS, Query
 from raftlog.jobs.query.row_records import RowRecords
@@ -121,6 +121,7 @@ def test_generated_queries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:
         monkeypatch.setattr(stored_rows, "DELETED_BYTES_MIN", 0)
         monkeypatch.setattr(window_rows, "COMPARED_ROWS_MIN", 1)
+        monkeypatch.setattr(touched_keys, "JOINED_VALUES_MIN", 1)
     random = Random(seed)
     values = (None, 0, 1, 2, 3)
     partial_count = 0
@@ -150,6 +151,8 @@ def test_generated_queries(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         "select /* it's */ chr(160) || a.id id, b.y from a join b using (x)",
         "select b.id, sum(a.y) v from a, b where a.x = b.id group by 1",
         "select a.id::decimal(9, 2) id, b.y from a join b using (x)",
+        "select md5(a.id::varchar)::uuid id, b.y from a join b using (x)",
+        "select nullif(a.id, 3) id, b.y from a join b using (x)",
         "select to_timestamp(a.id) id, b.y from a join b using (x)",
         "select ('''\\xff' || a.id)::blob id, b.y from a join b using (x)",
     ],
@@ -163,6 +166,8 @@ def test_a_change_on_either_side_computes_only_its_rows(text: str) -> None:
         for name in "ab":
             bench.put(name, {3: (3, 1), 4: (4, 1)})
             assert len(bench.step().rows) == 2
+        bench.put("b", {**{n: (n, 2) for n in range(6)}, 6: None})  # These keys take a join.
+        assert bench.step().scope
 
 
 @pytest.mark.parametrize(
