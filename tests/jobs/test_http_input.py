@@ -25,18 +25,21 @@ from raftlog.client.session import Session
 from raftlog.config.variables import HTTP_SECRET, settings_in
 from raftlog.console.map.boxes import boxes_of
 from raftlog.console.map.survey import survey
-from raftlog.jobs.http import connections, in_flight, sending, tally
+from raftlog.jobs.http import connections, in_flight, sending
 from raftlog.jobs.http.input import HttpInput
 from raftlog.jobs.http.options import HttpOptions
 from raftlog.jobs.runtime import runner
 from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.work import WorkReport
 from raftlog.local.ports import free_ports
 from raftlog.local.security.authority import Authority
 from raftlog.pipeline.problems import Cause
 from raftlog.pipeline.status import is_running, read_status
+from raftlog.records.sending.topics import Topics
 from raftlog.registry import records
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.jobs.test_credentials import SECURE, write
 from tests.jobs.test_own_cluster import codes, in_thread
 from tests.waiting import WAIT_S, eventually
 
@@ -96,9 +99,11 @@ def status_from(connection: socket.socket) -> int:
 
 
 @contextmanager
-def serving(cluster: Cluster, client: Client, **options: Any) -> Iterator[HttpInput]:
+def serving(
+    cluster: Cluster, client: Client, login: Path | None = None, **options: Any
+) -> Iterator[HttpInput]:
     served = HttpInput(
-        Session(cluster.bootstrap_servers, timeout_s=30),
+        Session(cluster.bootstrap_servers, config=login, timeout_s=30),
         HttpOptions(topics=(client.topic,), port=client.port, **options),
         warn=print,
     )
@@ -127,17 +132,68 @@ def test_an_offer_of_http_2_keeps_the_body(cluster: Cluster, client: Client) -> 
     assert values(cluster, "shared").count(b"java") == 1
 
 
+def test_a_short_content_length_makes_no_cut_record(cluster: Cluster, client: Client) -> None:
+    text = "12 € a month"
+    for header in ("Connection: keep-alive", "Connection: close"):
+        assert client.ask(client.head(len(text), header) + text.encode()) == 400
+        assert client.ask(client.head(2, header) + b"ab\r\n") == 200
+    assert text.encode()[: len(text)] not in values(cluster, "shared")
+
+
 def test_bytes_after_a_written_request_do_not_make_it_a_400(client: Client) -> None:
-    assert client.ask(client.head(2) + b"ab\0\0") == 200
+    send = sending.Sender.send
+
+    async def send_amid_garbage(*arguments: Any) -> None:
+        connection.sendall(b"\0\0")
+        await send(*arguments)
+
+    with (
+        mock.patch.object(sending.Sender, "send", send_amid_garbage),
+        client.connect() as connection,
+    ):
+        connection.sendall(client.head(2) + b"ab")
+        assert status_from(connection) == 200
     assert client.ask(b"\0\0") == 400
 
 
 def test_a_sender_that_closes_still_gets_an_early_refusal(client: Client) -> None:
-    assert client.post(bytes(17 * 2**20), "Connection: close") == 413
+    assert client.post(bytes(17 * 2**20), "Connection: TE, close") == 413
+
+
+def test_an_idle_connection_keeps_no_refused_body(cluster: Cluster) -> None:
+    client = Client("refused")
+    with serving(cluster, client) as served, client.connect() as connection:
+        connection.sendall(client.head(200_000, "Origin: null") + bytes(200_000))
+        assert status_from(connection) == 403
+        (protocol,) = served._server.server_state.connections
+        eventually(lambda: not protocol.cycle.body)
+        connection.sendall(client.head(1) + b"a")
+        assert status_from(connection) == 200
+
+
+def test_a_request_that_never_fits_is_413(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(in_flight, "LARGE_BYTES_MAX", 150_000)
+    assert client.post(bytes(200_000)) == 413
+
+
+@pytest.mark.parametrize("key_field", [None, "id"])
+def test_requests_share_only_a_recent_layout(cluster: Cluster, key_field: str | None) -> None:
+    client = Client("layout")
+    counted = mock.patch.object(Topics, "ask", autospec=True, side_effect=Topics.ask)
+    with serving(cluster, client, key_field=key_field), counted as ask:
+        for age_s_max, count in ((WAIT_S, 1), (0, 3)):
+            ask.reset_mock()
+            with (
+                mock.patch("raftlog.records.publishing.publisher.RECENT_S", age_s_max),
+                mock.patch("raftlog.records.publishing.shared_producer.SLOW_S", WAIT_S),
+            ):
+                assert {client.post(b'{"id":1}{"id":2}') for _ in range(3)} == {200}
+            assert ask.call_count == count
 
 
 def test_heads_are_limited(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     assert client.ask(b"POST / HTTP/1.1\r\nA: ".ljust(connections.HEAD_BYTES_MAX + 1, b"a")) == 400
+    assert client.post(b"a", *["A: b"] * connections.HEADERS_MAX) == 400
     monkeypatch.setattr(connections, "HEAD_S_MAX", 0)
     with client.connect() as silent:
         assert silent.recv(1) == b""
@@ -245,13 +301,48 @@ def test_tls_follows_a_renewed_certificate(cluster: Cluster, tmp_path: Path) -> 
             assert eventually(lambda: post_to("127.0.0.1"), ignoring=ssl.SSLError) == 200
 
 
+def next_report(served: HttpInput) -> WorkReport:
+    reports: list[WorkReport] = []
+    served.watch(lambda: bool(reports), reports.append)
+    return reports[0]
+
+
+def test_an_expired_certificate_is_an_error(cluster: Cluster, tmp_path: Path) -> None:
+    authority = Authority.create("test")
+    file = tmp_path / "http.pem"
+    with mock.patch("raftlog.local.security.authority.VALID_DAYS", 0):
+        file.write_text(authority.issue("http", ("localhost",)))
+    with serving(cluster, Client("secure"), certificate=file) as served:
+        eventually(lambda: "has expired" in str(next_report(served).error))
+        file.write_text(authority.issue("http", ("localhost",)))
+        assert next_report(served).error is None
+
+
+def test_a_rotated_password_costs_no_request(tmp_path: Path) -> None:
+    file = write(tmp_path / "job", "old")
+    root = write(tmp_path / "root", "pw", "PLAIN")
+    client = Client("rotated")
+    with (
+        Cluster(1, SECURE) as cluster,
+        Admin(cluster.bootstrap_servers, client_config=root, timeout_s=WAIT_S) as admin,
+    ):
+        admin.set_password("ann", password="old", mechanism="SCRAM-SHA-512")
+        with serving(cluster, client, file) as served:
+            assert client.post(b"a") == 200
+            admin.set_password("ann", password="new", mechanism="SCRAM-SHA-512")
+            write(file, "new")
+            assert next_report(served).error is None
+            with cluster.disconnect("Produce", times=1):
+                assert client.post(b"b") == 200
+
+
 # --- the job ---
 
 
 @contextmanager
 def running(cluster: Cluster, client: Client, **keys: list[str]) -> Iterator[list[object]]:
     """Run a job with the name of its topic. The list has an item for each start."""
-    keys |= {"http": [client.topic], "port": [str(client.port)]}
+    keys = {"http": [client.topic], "port": [str(client.port)]} | keys
     job = Job(client.topic, "http", keys, "/jobs.toml")
     starts: list[object] = []
 
@@ -313,7 +404,7 @@ def test_the_advice_mends_a_changed_secret_and_a_deleted_topic(
     client = Client("hooks")
     login = "Authorization: Bearer new-sesame"
     with running(cluster, client, **{"secret-file": [str(file)]}):
-        assert {client.post(b"a", login) for _ in range(tally.STREAK_MIN)} == {401}
+        assert client.post(b"a", login) == 401
         shown = wait_for(Cause.REQUESTS_REFUSED)
         assert json.loads(shown)["health"] == "problem"
         assert "add it to the secret file" in shown

@@ -25,10 +25,17 @@ Places: TypeAlias = list[tuple[int | None, int | None]]  # The partition and off
 class Sender:
     def __init__(self, publisher: Publisher, topics: Iterable[str]) -> None:
         self._publisher = publisher
+        self._login = publisher.brokers.session.login
         self._options = {
             topic: ProduceOptions(spell=as_option, topic=topic, delivery_timeout_s=LIMIT_S)
             for topic in topics
         }
+
+    def follow_login(self) -> None:
+        """Replace the producers after a rotation. They would reconnect with the old password."""
+        if (login := self._publisher.brokers.session.login) is not self._login:
+            self._login = login
+            self._publisher.producers.retire()
 
     async def send(
         self, topic: str, records: Sequence[Record], size_bytes: int, places: Places | None
@@ -37,12 +44,12 @@ class Sender:
 
         Raises Refusal before anything is sent, and ClientError at any time.
         """
-        call = Call(self._publisher, self._options[topic], InLoop(), LIMIT_S)
+        options = self._options[topic]
+        call = Call(self._publisher, options, InLoop(), LIMIT_S, trusts_recent_layout=True)
         may_misfit = True
         # Outside an envelope, all records have the same headers, and all have a key or none has.
         if 1 < len(records) <= PART_RECORDS_MAX and places is None and records[0].key is None:
-            # Each of these two shortcuts saves about a tenth of the CPU time for 100 records.
-            call.trust_kept_layout()
+            # This shortcut saves about a tenth of the CPU time for 100 records.
             may_misfit = await call.check([_largest_of(records)]) is not None
         if may_misfit and (misfit := await call.check(records)):
             raise _refusal_of(misfit.error.code, f"record {misfit.position + 1}: {misfit.error}")

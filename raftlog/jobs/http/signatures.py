@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from raftlog.client.errors import InvalidArgument
 from raftlog.text.decoding import encode_argument
 
-from .refusals import Refusal
+from .refusals import FailedLogin, Refusal
 from .request import STEP_BYTES, Request, Steps
 
 TOLERANCE_S: Final = 300  # The default of Stripe's and Standard Webhooks' libraries.
@@ -79,9 +79,7 @@ class Verifier:
     """Accepts a request if one of its signatures was made with one of the secrets."""
 
     def __init__(self, scheme: str, secrets: Sequence[str]) -> None:
-        """Raises InvalidArgument."""
-        if scheme not in SCHEMES:
-            raise InvalidArgument(f"can't verify {scheme!r}; choose from {', '.join(SCHEMES)}")
+        """`scheme` is a key of SCHEMES. Raises InvalidArgument."""
         self._scheme = SCHEMES[scheme]
         self._keys = [self._scheme.key_of(secret) for secret in secrets]
         if not (self._keys and all(self._keys)):
@@ -92,14 +90,18 @@ class Verifier:
         """Raises Refusal. `now_s` counts from 1970."""
         claim = self._scheme.claim_of(request.headers)
         if not (yield from self._matches(claim, body)):
-            raise _refusal(
+            raise FailedLogin(
+                401,
+                "signature",
                 "the signature does not match; give the sender and the server the same secret, "
-                "and let no proxy change the body"
+                "and let no proxy change the body",
             )
         if claim.signed_s is not None and abs(int(now_s) - claim.signed_s) > TOLERANCE_S:
-            raise _refusal(
+            raise FailedLogin(
+                401,
+                "signature",
                 f"the time of the signature is more than {TOLERANCE_S} s from the server's; "
-                "check both clocks, and sign the request again"
+                "check both clocks, and sign the request again",
             )
 
     def _matches(self, claim: Claim, body: bytes) -> Steps[bool]:
