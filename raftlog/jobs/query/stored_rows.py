@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Final
 
 import duckdb
 import pyarrow as pa
@@ -24,6 +25,19 @@ DELETED_BYTES_MIN: Final = 8 * 2**20  # Less is not worth a copy of the table.
 BATCH_ROWS: Final = 16_384
 
 
+class _Inbox:
+    """Rows that DuckDB reads anew in each statement. Registering a table would cost 0.6 ms."""
+
+    def __init__(self, schema: pa.Schema) -> None:
+        self.rows = pa.Table.from_batches([], schema)
+
+    def __arrow_c_schema__(self) -> object:
+        return self.rows.schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        return self.rows.__arrow_c_stream__(requested_schema)
+
+
 class StoredRows:
     """Rows with a column ROW_ID. Call `reset` first. All methods raise ClientError."""
 
@@ -34,6 +48,8 @@ class StoredRows:
         # The rows that were added or removed since `track_changes`, or None if they are unknown.
         self.changes: list[pa.Table] | None = None
         self._database = database
+        self._inbox = _Inbox(self.schema)
+        self._inbox_name = f"raftlog new rows of {name}"
         self._count = 0
         self._deleted_bytes = 0
 
@@ -59,7 +75,14 @@ class StoredRows:
     def add(self, rows: pa.Table) -> None:
         if not len(rows):
             return
-        self._run(f'insert into {self.name} select *, hash("{ROW_ID}") from raftlog_given', rows)
+        if rows.schema != self._inbox.rows.schema:
+            self._inbox = _Inbox(rows.schema)
+            with machine_errors():
+                self._database.register(self._inbox_name, self._inbox)
+        self._inbox.rows = rows
+        inbox = quoted_name(self._inbox_name)
+        self._run(f'insert into {self.name} select *, hash("{ROW_ID}") from {inbox}')
+        self._inbox.rows = pa.Table.from_batches([], rows.schema)  # Free their memory.
         self._count += len(rows)
         self.size_bytes += rows.nbytes
         self._note(rows)
@@ -89,8 +112,9 @@ class StoredRows:
         elif len(ids):
             self._delete(f"using raftlog_given where {HAS_GIVEN_ID}", self._table_of(ids))
 
-    def remove_where(self, condition: str) -> None:
-        self._delete(f"where {condition}")
+    def remove_where(self, condition: str) -> pa.Table:
+        """Remove the rows that meet a condition, and return them."""
+        return self._delete(f"where {condition}")
 
     def _constant_of(self, row_id: pa.Scalar) -> str:
         blob = f"from_hex('{row_id.as_buffer().to_pybytes().hex()}')"
@@ -99,18 +123,22 @@ class StoredRows:
     def _table_of(self, ids: pa.Array) -> pa.Table:
         return pa.table({"raftlog id": ids.unique().cast(self.schema.field(ROW_ID).type)})
 
-    def _delete(self, clause: str, given: pa.Table | None = None) -> None:
+    def _delete(self, clause: str, given: pa.Table | None = None) -> pa.Table:
         if not self._count:
-            return
-        rows = self._fetch(f"delete from {self.name} {clause} returning * exclude ({HASH})", given)
+            return pa.Table.from_batches([], self.schema)
+        self._run(f"delete from {self.name} {clause} returning * exclude ({HASH})", given)
+        # DuckDB advises `sql`. For a DELETE, that also copies the rows, and takes 0.7 ms longer.
+        with machine_errors(), warnings.catch_warnings(action="ignore", category=UserWarning):
+            rows = self._database.to_arrow_table()
         if not len(rows):
-            return
+            return rows
         self._count -= len(rows)
         self.size_bytes -= rows.nbytes
         self._deleted_bytes += rows.nbytes
         self._note(rows)
         if self._deleted_bytes > max(self.size_bytes // 2, DELETED_BYTES_MIN):
             self._compact()
+        return rows
 
     def _compact(self) -> None:
         """Copy the table, because a database in memory does not free deleted rows."""
@@ -129,15 +157,19 @@ class StoredRows:
         except (pa.ArrowException, ValueError):  # DuckDB does not return each type as it got it.
             self.changes = None
 
-    def _run(self, text: str, given: pa.Table | None = None) -> Any:
+    def _run(self, text: str, given: pa.Table | None = None) -> None:
         with machine_errors():
-            if given is not None:
-                self._database.register("raftlog_given", given)
-            return self._database.sql(text)
+            self._register(given)
+            self._database.execute(text)
 
     def _fetch(self, text: str, given: pa.Table | None = None) -> pa.Table:
         with machine_errors():
-            return self._run(text, given).to_arrow_table()
+            self._register(given)
+            return self._database.sql(text).to_arrow_table()
+
+    def _register(self, given: pa.Table | None) -> None:
+        if given is not None:
+            self._database.register("raftlog_given", given)
 
 
 def numbered_names(count: int) -> list[str]:
