@@ -82,6 +82,7 @@ class Wanted:
     arrow_columns: Mapping[Place, Type] = field(default_factory=dict)
     json_names: frozenset[str] = frozenset()  # A query uses the fields with these names as JSON.
     uses: TableUses = field(default_factory=TableUses)
+    query: str = ""  # The SQL that reads the table.
 
     def resolve(self, find_registry: Callable[[], SchemaRegistry | None]) -> Declared:
         """Load the declared schema, and convert all types to Arrow. Raises ClientError."""

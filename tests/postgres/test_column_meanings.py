@@ -54,8 +54,10 @@ INSERT INTO t VALUES
         0.125, 8, 1.14, 5, '9.0.0.2');
 UPDATE t SET doc = jsonb_build_object('in', array[1, 2], 'n', id * 4),
     sizes = jsonb_build_object('n', round(1.5, id), 'm', round(10, id - 1), 's', '1.0')
+        || '{"a ü": [{"b": 1}]}'
 """
 EQUAL = (
+    "select (doc->'in')->>0, doc->>'n', (doc->'in') = '[1, 2]' from {t} order by id",
     "select id, code, mail, rank, price from {t} order by id desc",
     "select code = 'paid', code in ('open ', 'x'), code <> wide, code = note, code like '%d', "
     "length(code), code || '!', code::text, substring(wide from 1 for 6), nullif(code, 'paid'), "
@@ -152,6 +154,9 @@ WARNED = (
     ("sizes", "select count(*) from {t} group by <sizes>"),
     ("sizes", "select count(*) from {t} group by <sizes->'m'>"),
     ("sizes", "select count(<sizes->>'n'>) from {t}"),
+    ("doc", "select doc->>'in' from {t}"),
+    ("sizes", "select (sizes->'a ü')->>0 from {t}"),
+    ("sizes", "select sizes->>'a ü' from {t}"),
     ("ratio", "select <ratio * 3> from {t}"),
     ("ratio", "select (<ratio * depth>)::real::float8 from {t}"),
     ("ratio", "select avg(<ratio>) from {t}"),

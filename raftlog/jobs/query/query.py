@@ -21,7 +21,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.runtime.retries import pause
 from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.schemas.declared_types import Place
-from raftlog.tables.changes.meanings import Meanings, relevant_to
+from raftlog.tables.changes.meanings import Meanings
 from raftlog.tables.changes.open_decimals import doubles_warning
 from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, TOMBSTONE, distinct
 from raftlog.tables.declared import Wanted, wanted_by_topic
@@ -151,6 +151,7 @@ class Query:
                     declared.option,
                     json_names=sql_text.names_used_as_json(self._tokens),
                     uses=self._tables.uses.of_table(name),
+                    query=options.text,
                 )
                 for name, declared in wanted_by_topic(
                     options.types, read=read, topics=topics
@@ -318,7 +319,6 @@ class Query:
         """Set what the columns of one of the `tables` are in PostgreSQL."""
         if not self.has_word("desc"):  # A first null then is no reason to bind the query again.
             meanings = {at: replace(each, has_nulls=False) for at, each in meanings.items()}
-        meanings = {at: relevant_to(self._options.text, each) for at, each in meanings.items()}
         known = self._captured.meanings
         self.is_bound = self.is_bound and meanings == known.get(name)
         self._captured = self._captured._replace(meanings={**known, name: meanings})

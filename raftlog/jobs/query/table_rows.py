@@ -304,7 +304,9 @@ class ChangedRows(TableRows):
 
     def _replace(self, removed: pa.Array, rows: pa.Table, ids: pa.Array) -> None:
         # All rows must pass here. A product would round the digits that its meaning does not know.
-        self.meanings = meanings_of(self._definition, self._layout, rows, self.meanings)
+        self.meanings = meanings_of(
+            self._definition, self._layout, rows, self.meanings, self._wanted.query
+        )
         super()._replace(removed, rows, ids)
 
     def _layout_for(self, changes: list[Change]) -> ChangeLayout:

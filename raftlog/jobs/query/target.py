@@ -510,12 +510,15 @@ class Target(Output):
 
     def _use_timeout(self, timeout_s: int) -> int:
         """Replace the writer, and return its timeout."""
+        self._check_last_commit()  # A new writer would fence the successor of this instance.
         self._transactions = self._new_writer(timeout_s)
-        # The new writer is not fenced, even if another instance has just fenced the old one.
+        self._check_last_commit()  # Until it was fenced, a successor could still commit.
+        return timeout_s
+
+    def _check_last_commit(self) -> None:
         stored = position_in(stable_commits_of(self._client.brokers, self._group), self._source)
         if _author_of(stored) != self._last_commit:
             raise Unreachable(f"another instance has just begun to write {self._name}")
-        return timeout_s
 
     def _send_batch(
         self, produce: Callable[..., object], batch: pa.RecordBatch, headers: Headers

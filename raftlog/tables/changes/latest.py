@@ -63,6 +63,7 @@ class LatestRows(TopicTable):
     ) -> None:
         """Read the selected records. Raises ClientError."""
         self.topic = topic
+        self._query = wanted.query
         self._definition = checked_definition(client, topic, events.warn)
         self._is_current = cut.until_ms is None  # An earlier state may have had other columns.
         self._declared = by_field(declared_kinds(wanted), self._definition)
@@ -194,7 +195,7 @@ class LatestRows(TopicTable):
             change.row |= part.row
             change.error = change.error or problem or part.error
         rows = table_of(changes, layout)
-        self.meanings = meanings_of(self._definition, layout, rows, {})
+        self.meanings = meanings_of(self._definition, layout, rows, {}, self._query)
         all_errors = pa.array([change.error for change in changes], pa.string())
         self._narrow_rows = rows.append_column(ERROR, all_errors)
         for column in layout.columns:

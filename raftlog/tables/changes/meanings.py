@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 import pyarrow as pa
@@ -23,9 +25,12 @@ OTHER: Final = "other"  # A type that is held as text, and whose rules DuckDB do
 UNSORTABLE: Final = (OTHER, "jsonb", "inet", "cidr", "macaddr")  # DuckDB lacks their order.
 LIKE_TEXT: Final = ("text", "varchar", "uuid")
 TRAILING_ZERO: Final = r"(^|[ \[])-?\d+\.\d*0($|[,\]}])"  # As PostgreSQL prints a `jsonb`.
-KEY_WITH_ZERO: Final = r'"(?P<key>[^"]*)": -?\d+\.\d+0[\]}]*$'
-KEYS_WITH_ZEROS_MAX: Final = 1000  # For each column. Keys may be data, such as ids.
-DOCUMENTS_AT_ONCE: Final = 10_000  # Splitting them makes a copy.
+# `->>` prints these values differently from PostgreSQL.
+NUMBER_WITH_ZERO: Final = r"-?\d+\.\d+0[,\]}]"
+CONTAINER: Final = r'(\{"|\[[^\]])'
+EXTRACTED_KEY: Final = re.compile(r"->>[\s(]*(?:'((?:[^']|'')*)')?")
+ANY_INDEX: Final = ""  # Stands for the items of an array.
+CHANGING_CASE: Final = re.compile(r"upper|lower|ilike|~~\*", re.IGNORECASE)
 NAMES: Final = {
     **dict.fromkeys(kinds.INTEGER_DIGITS, "integer"),
     **dict.fromkeys(kinds.FLOATS, "double"),
@@ -64,6 +69,7 @@ class Meaning(UsualType):
     lacks_decimals: bool = False  # True if it was rounded to more decimals than its type has.
     has_trailing_zeros: bool = False  # True for a `jsonb` that has had a number such as 1.50.
     keys_with_zeros: frozenset[str] = frozenset()  # The keys of these numbers, at any depth.
+    keys_with_containers: frozenset[str] = frozenset()  # The keys of its arrays and objects.
     written: str = ""  # The SQL of a part of such a `jsonb`, for warnings.
     case_rules: frozenset[CaseRule] = frozenset()  # For the letters that its texts have had.
 
@@ -72,9 +78,19 @@ Meanings: TypeAlias = Mapping[Place, Meaning]
 
 
 def meanings_of(
-    definition: Definition | None, layout: ChangeLayout, rows: pa.Table, earlier: Meanings
+    definition: Definition | None,
+    layout: ChangeLayout,
+    rows: pa.Table,
+    earlier: Meanings,
+    query: str,
 ) -> Meanings:
-    """Return meanings that hold for these rows, and for those that `earlier` has described."""
+    """Return meanings that hold for these rows, and for those that `earlier` has described.
+
+    Facts that the query can't need are left out. Each costs a pass over the values, and a view
+    computes all rows after a fact has changed.
+    """
+    changes_case = bool(CHANGING_CASE.search(query))
+    keys = {each.replace("''", "'") for each in EXTRACTED_KEY.findall(query)}
     defined = {each.field: each for each in definition.columns} if definition else {}
     present = set(rows.column_names)
     found: dict[Place, Meaning] = {}
@@ -93,13 +109,19 @@ def meanings_of(
         meaning.is_bigint = base == kinds.BIGINT
         meaning.is_text = values.type == pa.string() and meaning.name not in LIKE_TEXT
         if values.type == pa.string():
-            meaning.case_rules = before.case_rules | case_rules_for(source, values)
+            if changes_case:
+                meaning.case_rules = before.case_rules | case_rules_for(source, values)
             if meaning.name == "jsonb":
                 had_zeros = before.has_trailing_zeros
                 meaning.has_trailing_zeros = had_zeros or has_match(values, TRAILING_ZERO)
+                meaning.keys_with_containers = _keys_with(
+                    CONTAINER, values, keys, before.keys_with_containers
+                )
             if meaning.has_trailing_zeros:
-                meaning.keys_with_zeros = _keys_with_zeros(values, before.keys_with_zeros)
-        elif before.is_positive or place not in earlier:
+                meaning.keys_with_zeros = _keys_with(
+                    NUMBER_WITH_ZERO, values, keys, before.keys_with_zeros
+                )
+        elif "/" in query and (before.is_positive or place not in earlier):
             meaning.is_positive = _are_positive(values)
         if pa.types.is_decimal(values.type):
             meaning.is_padded = is_open(column)
@@ -114,23 +136,17 @@ def meanings_of(
     return found
 
 
-def relevant_to(query: str, meaning: Meaning) -> Meaning:
-    """Leave out the facts about values that this query can't need. A change of one is costly."""
-    if "/" not in query:
-        meaning = replace(meaning, is_positive=False)
-    if not any(word in query.lower() for word in ("upper", "lower", "ilike")):
-        meaning = replace(meaning, case_rules=frozenset())
-    keys = frozenset(key for key in meaning.keys_with_zeros if key in query)
-    return replace(meaning, keys_with_zeros=keys)
-
-
-def _keys_with_zeros(documents: pa.ChunkedArray, known: frozenset[str]) -> frozenset[str]:
-    for start in range(0, len(documents), DOCUMENTS_AT_ONCE):
-        members = pc.list_flatten(pc.split_pattern(documents.slice(start, DOCUMENTS_AT_ONCE), ", "))
-        members = members.filter(pc.match_substring_regex(members, KEY_WITH_ZERO))
-        keys = pc.struct_field(pc.extract_regex(members, KEY_WITH_ZERO), "key").unique()
-        known = known.union(keys[: KEYS_WITH_ZEROS_MAX - len(known)].to_pylist())
-    return known
+def _keys_with(
+    pattern: str, documents: pa.ChunkedArray, keys: set[str], known: frozenset[str]
+) -> frozenset[str]:
+    """Add to the `known` keys those that have a value of this pattern, at any depth."""
+    found = set(known)
+    for key in keys - known:
+        member = re.escape(json.dumps(key, ensure_ascii=False)) + ": "
+        prefix = r"(\[|, )" if key == ANY_INDEX else member
+        if has_match(documents, prefix + pattern):
+            found.add(key)
+    return frozenset(found)
 
 
 def _are_positive(values: pa.ChunkedArray) -> bool:

@@ -337,7 +337,10 @@ def _prepare(
     meanings = {}
     for topic in found:
         of_topic = replace(
-            wanted[topic.name], json_names=json_names, uses=tables.uses.of_table(topic.name)
+            wanted[topic.name],
+            json_names=json_names,
+            uses=tables.uses.of_table(topic.name),
+            query=text,
         )
         table: TopicTable
         if topic.name in latest_rows:

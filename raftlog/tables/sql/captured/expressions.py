@@ -10,7 +10,7 @@ from typing import Final
 
 from raftlog.records.schemas.declared_types import ITEM
 
-from ...changes.meanings import Meaning
+from ...changes.meanings import ANY_INDEX, Meaning
 from ...query_uses import (
     BY_SECOND_ARGUMENT,
     Node,
@@ -381,7 +381,11 @@ class Expressions:
             numbers.warn_of_division(editor, values, list(map(text_of, operands_of(written))))
             self._divisions.note_division(values)
         elif function == "->>" and written is not self._cast_operand:
-            if constant_of(values[-1].node, "STRING") in first.keys_with_zeros:
+            key = constant_of(values[-1].node, "STRING") or ANY_INDEX
+            if key in first.keys_with_containers:
+                problem = "`->>` prints an array or an object without spaces"
+                editor.warn(values, f"{problem}; select its items, or compare it as JSON with `->`")
+            elif key in first.keys_with_zeros:
                 advice = f"for the same number in both, write `{text_of(written)}::numeric(38,12)`"
                 editor.warn(values, f"`->>` gives 1.5 for 1.50; {advice}")
         elif function in ("upper", "lower"):
