@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from clusters.postgres_server import HOST, VERSIONS, PostgresServer, installations
@@ -22,6 +23,7 @@ from raftlog.jobs.capture.options import CaptureOptions
 from raftlog.jobs.capture.stream import Stream
 from raftlog.jobs.capture.writer import Writer
 from raftlog.pipeline.problems import Cause
+from raftlog.records.fetching.ranges import offsets_of
 from raftlog.testing import Cluster
 from tests.jobs.deciding import Attempts
 from tests.waiting import PATIENT, eventually
@@ -171,9 +173,20 @@ def test_a_new_owner_of_the_publication_hides_no_later_change(pipeline: Pipeline
     assert "were changed" in pipeline.capture("*", status=1)
 
 
-def test_a_second_capture_does_not_write_into_the_same_topic(pipeline: Pipeline) -> None:
+def test_a_second_capture_does_not_write_into_the_same_topic(
+    pipeline: Pipeline, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pipeline.database.run(ORDERS)
     pipeline.capture("orders")
+
+    def with_late_marker(brokers: Any, key: Any, *, is_committed: bool) -> range:
+        """A broker answers a commit before it has written the markers."""
+        is_early = pipeline.database.value("SELECT count(*) FROM pg_replication_slots") == 1
+        if is_early and is_committed and key.topic == pipeline.topic("orders"):
+            return range(0)
+        return offsets_of(brokers, key, is_committed=is_committed)
+
+    monkeypatch.setattr("raftlog.jobs.capture.topics.offsets_of", with_late_marker)
     assert "does not know" in pipeline.capture("orders", "--name", "second", status=1)
     assert pipeline.database.value("SELECT count(*) FROM pg_replication_slots") == 1
 

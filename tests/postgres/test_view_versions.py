@@ -417,3 +417,22 @@ def test_how_many_heartbeats_a_record_waits(record_ms: int, capture_ms: int, cou
     )
     passed = [has_passed(Heartbeat(capture_ms + n, is_continuous=True)) for n in range(3)]
     assert passed.index(True) == count
+
+
+def test_a_late_heartbeat_does_not_count_as_a_new_one() -> None:
+    seen = {0: range(5)}
+    has_passed = partial(CaptureClock().has_passed, time_ms=9, now_ms=9, offsets=seen, seen=seen)
+    passed = [has_passed(Heartbeat(time_ms, is_continuous=True)) for time_ms in (2, 1, 3, 4)]
+    assert passed == [False, False, False, True]
+
+
+def test_a_capture_does_not_try_to_read_denied_reports(monkeypatch: pytest.MonkeyPatch) -> None:
+    authorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+    settings = {"authorizer.class.name": authorizer, "allow.everyone.if.no.acl.found": True}
+    monkeypatch.setattr(waiting_lookups, "LOOK_S_MAX", WAIT_S)
+    with Cluster(1, settings) as cluster, Admin(cluster.bootstrap_servers) as admin:
+        admin.create_topic("_jobs.other")
+        with Brokers(Session(cluster.bootstrap_servers)) as brokers:
+            assert not waiting_lookups.WaitingLookups(brokers).may_wait_for(["users"])
+            admin.create_acls("*", operations="describe", topics="_jobs.other")
+            eventually(lambda: waiting_lookups.WaitingLookups(brokers).may_wait_for(["users"]))

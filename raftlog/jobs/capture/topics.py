@@ -126,13 +126,17 @@ def topic_problem(
         return f"the topic {topic} was deleted"
     for number in range(count):
         key = TopicPartition(topic, number)
-        if problem := partition_problem(brokers, key, last_records.get(number)):
+        if problem := partition_problem(brokers, key, last_records.get(number), is_writing=False):
             return problem
     return None
 
 
-def partition_problem(brokers: Brokers, key: TopicPartition, last: LastRecord | None) -> str | None:
-    offsets = offsets_of(brokers, key, is_committed=True)
+def partition_problem(
+    brokers: Brokers, key: TopicPartition, last: LastRecord | None, *, is_writing: bool
+) -> str | None:
+    # A broker answers a commit before it writes the markers. So read up to the end of the log,
+    # unless that would wait for the caller's own transaction.
+    offsets = offsets_of(brokers, key, is_committed=is_writing)
     later = offsets
     if last is not None and last.offset >= offsets.start:
         if last.offset >= offsets.stop or not _still_has(brokers, key, last):

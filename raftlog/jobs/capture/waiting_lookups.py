@@ -12,12 +12,14 @@ from typing import Final
 
 from raftlog.admin.queries.groups import commits_of, may_list_all_groups
 from raftlog.admin.queries.offsets import LATEST, known_offsets
+from raftlog.admin.queries.rights import lacking_rights
 from raftlog.client.brokers import Brokers
 from raftlog.client.deadlines import until
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.ids import JOB_TOPIC_PREFIX, TopicName
 from raftlog.pipeline.reports import LIVE_STATES
 from raftlog.pipeline.status import REPORT_INTERVAL_S, read_statuses
+from raftlog.protocol.acls import Operation
 from raftlog.system.clocks import monotonic_s
 
 LOOK_S_MAX: Final = 0.5  # An offline topic of another job must not hold up the capture.
@@ -39,7 +41,9 @@ class WaitingLookups:
                     self._streams = self._find_streams(topics)
                 if self._streams is not None:
                     return any(self._lags(group, topic) for group, topic in self._streams.items())
-        except ClientError:
+        except ClientError as error:
+            if isinstance(error, NotAuthorized):  # The brokers would log each further denial.
+                self._sees_jobs = False
             self._streams = None
         return True
 
@@ -48,12 +52,12 @@ class WaitingLookups:
             self._sees_jobs = may_list_all_groups(self._brokers)
         if not self._sees_jobs:
             return None
-        names = [
-            each.name.removeprefix(JOB_TOPIC_PREFIX)
-            for each in self._brokers.metadata().topics
-            if each.name.startswith(JOB_TOPIC_PREFIX)
-        ]
-        return {
+        visible = [each.name for each in self._brokers.metadata().topics]
+        reports = [name for name in visible if name.startswith(JOB_TOPIC_PREFIX)]
+        if lacking_rights(self._brokers, reports, [Operation.READ]):
+            return None
+        names = [each.removeprefix(JOB_TOPIC_PREFIX) for each in reports]
+        streams = {
             link.group: link.source
             for job in read_statuses(self._brokers, names)
             if job.kind == "sql" and job.state in LIVE_STATES
@@ -61,6 +65,7 @@ class WaitingLookups:
             for link in job.links
             if link.group is not None
         }
+        return streams if set(streams.values()).issubset(visible) else None
 
     def _lags(self, group: str, topic: TopicName) -> bool:
         offsets = {key: each.offset for key, each in commits_of(self._brokers, group).items()}

@@ -268,7 +268,9 @@ class Writer:
         """Raise Unreachable unless the new records follow the last committed one."""
         expected = 0 if last is None else last.offset + 2  # The marker of its commit is between.
         # Aborted transactions and repeated markers also take offsets.
-        if start < expected or (start > expected and partition_problem(self._brokers, key, last)):
+        if start < expected or (
+            start > expected and partition_problem(self._brokers, key, last, is_writing=True)
+        ):
             raise _unexpected_end(key)
 
     def check_ends(self) -> None:

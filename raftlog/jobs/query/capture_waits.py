@@ -41,6 +41,9 @@ class CaptureClock:
         if not _covers(self._awaited, offsets):
             self._awaited = seen
             self._heartbeats.clear()
+        # A delayed write or a fenced capture can add an old heartbeat, which must not count as new.
+        if any(heartbeat.time_ms < each.time_ms for each in self._heartbeats):
+            self._heartbeats.clear()
         self._heartbeats.add(heartbeat)
         if len(self._heartbeats) > HEARTBEATS_TO_PASS:
             self._passed = self._awaited

@@ -14,6 +14,7 @@ import pyarrow as pa
 import pytest
 
 from raftlog import Record
+from raftlog.client.errors import Unreachable
 from raftlog.jobs.query import steps, target, view_rows
 from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import Query
@@ -520,6 +521,24 @@ def test_only_a_slow_step_gets_a_long_transaction(
     assert timeouts_s == [60, 900, 60]
     assert len(pipeline.read()) == 3
     assert "in parts" not in str(pipeline.warnings)
+
+
+def test_a_slow_step_does_not_fence_its_successor(
+    pipeline: Pipeline, slow_view: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def freeze(self: target.Target) -> None:
+        monkeypatch.undo()
+        with running(pipeline, TOTALS, **slow_view) as successor:
+            successor.expect(("a", 1), ("b", 1), ("c", 1))
+        writer = self._transactions
+        with pytest.raises(Unreachable, match="another instance"):
+            self._use_longest_timeout()
+        assert self._transactions is writer
+        raise Stopped
+
+    monkeypatch.setattr(target.Target, "_use_longest_timeout", freeze)
+    pipeline.follow(TOTALS, lambda: False, lambda _: None, **slow_view)
+    assert len(pipeline.read()) == 3
 
 
 def test_a_result_beyond_the_longest_transaction_is_incomplete_until_its_end(
