@@ -8,7 +8,7 @@ import ssl
 from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
@@ -37,6 +37,7 @@ from raftlog.pipeline.problems import Cause
 from raftlog.pipeline.status import is_running, read_status
 from raftlog.records.sending.topics import Topics
 from raftlog.registry import records
+from raftlog.system.loops import new_fast_loop, new_loop
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.jobs.test_credentials import SECURE, write
@@ -104,7 +105,7 @@ def serving(
 ) -> Iterator[HttpInput]:
     served = HttpInput(
         Session(cluster.bootstrap_servers, config=login, timeout_s=30),
-        HttpOptions(topics=(client.topic,), port=client.port, **options),
+        HttpOptions(port=client.port, **{"topics": (client.topic,), **options}),
         warn=print,
     )
     with served.answering():
@@ -318,6 +319,50 @@ def test_an_expired_certificate_is_an_error(cluster: Cluster, tmp_path: Path) ->
         assert next_report(served).error is None
 
 
+@pytest.mark.parametrize("make_loop", [new_fast_loop, new_loop])
+def test_failed_handshakes_of_senders_are_a_problem(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, make_loop: object
+) -> None:
+    monkeypatch.setattr("raftlog.jobs.http.server.new_fast_loop", make_loop)
+    authority = Authority.create("test")
+    file = tmp_path / "http.pem"
+    file.write_text(authority.issue("http", ("localhost",)))
+    client = Client("secure")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+    def send_plain(data: bytes) -> None:
+        with client.connect() as connection, suppress(OSError):
+            connection.sendall(data)
+            connection.shutdown(socket.SHUT_WR)
+            connection.recv(1)
+
+    with serving(cluster, client, certificate=file) as served:
+        send_plain(b"")
+        send_plain(b"GET / HTTP/1.1\r\n\r\n")
+        assert next_report(served).traffic.refusal_counts == {}
+        for _ in range(3):
+            send_plain(client.head(1) + b"a")
+        assert "https://" in str(next_report(served).problems)
+        with pytest.raises(ssl.SSLError):
+            context.wrap_socket(client.connect(), server_hostname="localhost")
+        eventually(lambda: "does not trust" in str(next_report(served).problems))
+
+        context.load_verify_locations(cadata=authority.certificate)
+        with context.wrap_socket(client.connect(), server_hostname="localhost") as connection:
+            connection.sendall(client.head(1) + b"a")
+            assert status_from(connection) == 200
+        assert not next_report(served).problems
+
+
+def test_vectors_largest_batch_fits(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(in_flight, "ANSWER_S_MAX", WAIT_S)
+    event = b'{"message":"a","timestamp":"2026-01-01T00:00:00.123456789Z"}'
+    count = 10_000_000 // len(event)
+    with mock.patch.object(sending.Sender, "send") as send:
+        assert client.post(b"[%b]" % b",".join([event] * count)) == 200
+    assert len(send.call_args.args[1]) == count
+
+
 def test_a_rotated_password_costs_no_request(tmp_path: Path) -> None:
     file = write(tmp_path / "job", "old")
     root = write(tmp_path / "root", "pw", "PLAIN")
@@ -457,6 +502,16 @@ def test_a_reload_notices_a_new_secret_in_the_variable(
     monkeypatch.setenv(HTTP_SECRET, "sesame")
     assert checked_file(file, given).fingerprints["web"] != before
     assert settings_in({HTTP_SECRET: "sesame"}) == {}  # The nodes of `up` inherit it.
+
+
+def test_a_new_secret_in_the_file_needs_no_restart(cluster: Cluster, tmp_path: Path) -> None:
+    file = tmp_path / "jobs.toml"
+    file.write_text('[web]\nhttp = "a"\nsecret-file = "tokens"')
+    fingerprints = set()
+    for secret in ("old", "new"):
+        (tmp_path / "tokens").write_text(secret)
+        fingerprints.add(checked_file(file, Given(cluster.bootstrap_servers)).fingerprints["web"])
+    assert len(fingerprints) == 1
 
 
 def test_a_topic_with_a_schema_is_refused(admin: Admin, tmp_path: Path) -> None:

@@ -39,17 +39,27 @@ def test_a_standby_is_not_ready_before_its_promotion(cluster: Cluster) -> None:
         assert (client.health(), client.post(b"a")) == (200, 200)
 
 
-def test_a_later_schema_is_reported(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_later_schema_closes_only_its_topic_at_the_next_start(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("raftlog.jobs.http.input.SCHEMAS_INTERVAL_S", 0)
     client = Client("later")
     key = records.encode_key(records.Key(records.SCHEMA, "later-value", 1))
-    with serving(cluster, client) as served, Admin(cluster.bootstrap_servers) as admin:
+    other = Client("other")
+    other.port = client.port
+    with (
+        serving(cluster, client, topics=("later", "other")) as served,
+        Admin(cluster.bootstrap_servers) as admin,
+    ):
         admin.create_topic("_schemas", partitions=1)
         for is_deleted in (False, True):
             schema = records.StoredSchema("later-value", 1, 1, deleted=is_deleted)
             admin.produce("_schemas", [Record(records.encode_value(schema), key=key)])
             assert ("registered schema" in error_of(served)) != is_deleted
             assert (client.health(), client.post(b"a")) == (200, 200)
+            served.prepare()
+            assert client.post(b"a") == (200 if is_deleted else 503)
+            assert (other.health(), other.post(b"a")) == (200, 200)
 
 
 def test_hidden_limits_get_a_warning(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:

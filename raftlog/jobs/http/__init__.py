@@ -12,6 +12,7 @@ The server
     sending.py      writes the records of one request
     server.py       runs uvicorn in a thread
     connections.py  limits connections and headers
+    handshakes.py   counts the senders that fail the TLS handshake
 
 Without I/O
     request.py      a request without its body

@@ -27,6 +27,7 @@ from .refusals import Refusal, too_large
 from .request import Request, query_of
 from .sending import PART_RECORDS_MAX, Places, Sender
 from .tally import OTHER_TOPIC, Tally
+from .topics import schema_error
 from .unpacking import BODY_BYTES_MAX
 
 Receive: TypeAlias = Callable[[], Awaitable[Mapping[str, Any]]]
@@ -54,12 +55,13 @@ class Answer(NamedTuple):
 
 
 class Application:
-    """The job's thread replaces `rules`, `sender` and `is_cut_off` while requests are served."""
+    """The job's thread replaces `rules`, `sender`, `is_cut_off` and `closed_topics` at any time."""
 
     def __init__(self, topics: Collection[str], rules: Rules) -> None:
         self.rules = rules
         self.sender: Sender | None = None  # None while the job does not work.
         self.is_cut_off = False
+        self.closed_topics: frozenset[str] = frozenset()  # They have had a schema since the start.
         self.tally = Tally()
         self.in_flight = InFlight()
         self._topics = frozenset(topics)
@@ -132,6 +134,8 @@ class Application:
         if request.topic not in self._topics:
             message = "this input has no such topic; correct the address, or give it that topic"
             raise Refusal(404, "topic", message)
+        if request.topic in self.closed_topics:
+            raise Refusal(503, "schema", str(schema_error(request.topic)))
 
         body = await _read_body(request, ticket, receive)
         now_s = time.time()

@@ -47,12 +47,14 @@ class HttpInput:
         self._application = Application(options.topics, options.read_rules())
         self._server: Server | None = None
         self._schemas_checked_s = -math.inf
-        self._schema_problem: Problem | None = None
+        self._schema_topics: frozenset[str] = frozenset()
 
     def check(self) -> list[str]:
         """Leave the port out, because the job itself may have it. Raises ClientError."""
         with Brokers(self._session) as brokers:
             topics.prepare(brokers, self.options.topics, validate_only=True)
+            if found := topics.with_schemas(brokers, self.options.topics):
+                raise topics.schema_error(min(found))
         return []
 
     @contextmanager
@@ -74,11 +76,14 @@ class HttpInput:
         """Return the topics that had to be created. Raises ClientError."""
         self._read_files()
         with Brokers(self._session) as brokers:
+            closed = topics.with_schemas(brokers, self.options.topics)
+            if closed.issuperset(self.options.topics):
+                raise topics.schema_error(min(closed))
             created = topics.prepare(brokers, self.options.topics)
             for text in topics.warnings(brokers, self._session, self.options.topics):
                 self._warn(text)
         self._schemas_checked_s = time.monotonic()
-        self._schema_problem = None
+        self._schema_topics = self._application.closed_topics = closed
         return created
 
     def _read_files(self) -> None:
@@ -134,15 +139,13 @@ class HttpInput:
         """Report a new schema, but keep accepting, because many senders never retry."""
         if time.monotonic() - self._schemas_checked_s >= SCHEMAS_INTERVAL_S:
             self._schemas_checked_s = time.monotonic()
-            try:
-                with until(monotonic_s() + PROBE_S_MAX):
-                    topics.refuse_schemas(brokers, self.options.topics)
-                self._schema_problem = None
-            except InvalidArgument as error:
-                self._schema_problem = failure_of(error)
-            except (ClientError, RaftlogError):
-                pass  # Requests do not need the schemas, so the last result stays.
-        return self._schema_problem
+            # Requests do not need the schemas, so the last result stays after an error.
+            with suppress(ClientError, RaftlogError), until(monotonic_s() + PROBE_S_MAX):
+                self._schema_topics = topics.with_schemas(brokers, self.options.topics)
+            self._application.closed_topics &= self._schema_topics
+        if not self._schema_topics:
+            return None
+        return failure_of(topics.schema_error(min(self._schema_topics)))
 
     def _file_failure(self) -> Problem | None:
         try:

@@ -23,6 +23,7 @@ from raftlog.system.loops import new_fast_loop
 
 from .application import Application
 from .connections import CONNECTIONS_MAX, IDLE_S_MAX, Connection
+from .handshakes import count_failed_handshakes
 from .options import HttpOptions
 
 CLOSING_S: Final = 1  # The work has already waited for the requests that it has taken.
@@ -52,6 +53,8 @@ class Server(uvicorn.Server):
             ssl_certfile=self._certificate,
         )
         config.load()
+        if config.ssl is not None:
+            count_failed_handshakes(config.ssl, application.tally)
         super().__init__(config)
         raise_limit(8 * CONNECTIONS_MAX)  # A connection counts only after its TLS handshake.
         try:

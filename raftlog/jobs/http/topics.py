@@ -24,7 +24,6 @@ from raftlog.text.shell import shell_command
 def prepare(brokers: Brokers, topics: Sequence[str], *, validate_only: bool = False) -> list[str]:
     """Create the missing topics, and return their names."""
     _check_rights(brokers, topics)
-    refuse_schemas(brokers, topics)
     missing = [topic for topic in topics if not partition_count_of(brokers, topic)]
     for topic in missing:
         if error := create_if_missing(brokers, topic, validate_only=validate_only):
@@ -32,14 +31,16 @@ def prepare(brokers: Brokers, topics: Sequence[str], *, validate_only: bool = Fa
     return missing
 
 
-def refuse_schemas(brokers: Brokers, topics: Sequence[str]) -> None:
+def with_schemas(brokers: Brokers, topics: Sequence[str]) -> frozenset[str]:
     subjects = _subjects(brokers)
-    for topic in topics:
-        if f"{topic}-value" in subjects:
-            raise InvalidArgument(
-                f"the topic {topic} has a registered schema, so plain bodies would break its "
-                f"readers; choose another topic, or delete the subject {topic}-value"
-            )
+    return frozenset(topic for topic in topics if f"{topic}-value" in subjects)
+
+
+def schema_error(topic: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"the topic {topic} has a registered schema, so plain bodies would break its "
+        f"readers; choose another topic, or delete the subject {topic}-value"
+    )
 
 
 def warnings(brokers: Brokers, session: Session, topics: Sequence[str]) -> Iterator[str]:

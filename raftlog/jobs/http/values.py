@@ -15,7 +15,7 @@ from .json_cursor import CLOSING, DEPTH_MAX, VALUE_WORK, WINDOW_BYTES, JsonCurso
 from .refusals import too_large
 from .request import STEP_BYTES, Steps
 
-RECORDS_MAX: Final = 100_000
+RECORDS_MAX: Final = 200_000  # Vector's batch of 10 MB has up to 170,000 events.
 SMALL_BYTES: Final = 32 * 1024  # A text of this size is parsed in one step.
 DOCUMENTS: Final = msgspec.json.Decoder(msgspec.Raw)
 ELEMENTS: Final = msgspec.json.Decoder(list[msgspec.Raw])
