@@ -42,7 +42,7 @@ from .lookups import Lookups
 from .losses import Losses
 from .named_topics import zone_warnings
 from .options import Options, group_of, rights_text
-from .output import BadRecord, Output, Reasons
+from .output import INCOMPLETE, BadRecord, Output, Reasons
 from .position import Facts, Position
 from .query import Query
 from .redo import redo
@@ -176,6 +176,8 @@ class ContinuousQuery:
         if self._output.time_problem:
             problems.append(self._output.time_problem)
         reasons = list(self._lookups.problems) if self._lookups else []
+        if self._output.is_partial:
+            reasons.append(INCOMPLETE)
         problems += [Problem(Cause.DIFFERS, target, reason) for reason in reasons if target]
         if target and self._view and self._view.problem:
             figures = {KEEPS_LAST_ROWS: 1}
@@ -203,8 +205,9 @@ class ContinuousQuery:
         )
 
     def _prepared_count(self) -> int:
-        """Measure the work of a start, which may take long and moves no offset."""
-        if self._done_s is not None or self._lookups is None or self._retries.failure:
+        """Measure the work of a start or a long step, which moves no offset until it ends."""
+        is_usual_step = self._done_s is not None and not self._output.is_in_long_step
+        if is_usual_step or self._lookups is None or self._retries.failure:
             return 0
         read_count = sum(table.read_count for table in self._lookups.tables)
         return self._redone_count + read_count + self._output.staged_count

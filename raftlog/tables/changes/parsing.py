@@ -8,9 +8,10 @@ and else the values.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
@@ -166,11 +167,13 @@ class ChangeParser:
             change.timestamp_ms = NO_TIME
         return changes
 
-    def parse_whole_rows(self, raw: pa.RecordBatch) -> WholeRows | None:
+    def parse_whole_rows(
+        self, raw: pa.RecordBatch, unused: Collection[str] = ()
+    ) -> WholeRows | None:
         """Return the values that `parse` would find, as columns, or else None.
 
         All records must be inserts, updates or snapshot rows from `raftlog capture`, with the same
-        header, a key that needs no decoding, and no placeholder.
+        header, a key that needs no decoding, and no placeholder. The fields `unused` are left out.
         """
         if self._declared or raw["value"].null_count or raw["key"].null_count:
             return None
@@ -184,7 +187,7 @@ class ChangeParser:
         try:
             plan = self._plan(header, schema=None, is_envelope=True, names=(), classes=())
             assert not plan.conversions  # With this header, only a declared kind needs one.
-            return whole_rows(_values_of(raw), plan.form, plan.suspects)
+            return whole_rows(_values_of(raw), plan.form, plan.suspects, unused)
         except UNREADABLE:
             return None
 
@@ -514,8 +517,8 @@ def _is_time_out_of_range(raw: pa.RecordBatch) -> np.ndarray:
 def _values_of(raw: pa.RecordBatch) -> Iterator[bytes]:
     """Copy only a few values at a time, so that they stay in the CPU's cache."""
     values = raw["value"]
-    for start in range(0, len(values), COPIED_VALUES_MAX):
-        yield from values.slice(start, COPIED_VALUES_MAX).to_pylist()
+    starts = range(0, len(values), COPIED_VALUES_MAX)
+    return chain.from_iterable(values.slice(at, COPIED_VALUES_MAX).to_pylist() for at in starts)
 
 
 def _text_keys(raw: pa.RecordBatch) -> pa.StringArray | None:
