@@ -92,10 +92,12 @@ def decompress(data: Buffer, compression: int) -> bytes:
     raise CorruptMessage(f"unknown compression {compression}")
 
 
-def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -> Buffer:
+def decompress_bounded(
+    data: Buffer, compression: int, *, size_bytes_max: int, expected_bytes: int = 0
+) -> Buffer:
     """Decompress at most `size_bytes_max` bytes: a few bytes may expand to gigabytes.
 
-    Raises CorruptMessage, or MessageTooLarge if there are more.
+    Raises CorruptMessage, or MessageTooLarge if there are more. `expected_bytes` is only a hint.
     """
     if compression == Compression.NONE:
         if len(data) > size_bytes_max:
@@ -108,7 +110,8 @@ def decompress_bounded(data: Buffer, compression: int, *, size_bytes_max: int) -
         raise CorruptMessage(f"unknown compression {compression}")
 
     # Guess the size of the output. If the buffer is too small, start again with a larger one.
-    size_bytes = min(max(len(data) * OUTPUT_GROWTH, OUTPUT_BYTES_MIN), size_bytes_max)
+    size_bytes = max(len(data) * OUTPUT_GROWTH, expected_bytes, OUTPUT_BYTES_MIN)
+    size_bytes = min(size_bytes, size_bytes_max)
     while True:
         output = _allocate(size_bytes)
         try:

@@ -88,11 +88,9 @@ def _wrapped(timestamp_ms: int | None) -> int:
 
 def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
     """Parse all records with numpy. Return None if one is not as expected."""
-    content = b"".join(batch.content for batch in batches)
-    bounds = _bounds(content, batches)
-    if bounds is None or len(bounds) < 2:
+    cursor = _joined(batches)
+    if cursor is None or not len(cursor):
         return None
-    cursor = Cursor(np.frombuffer(content, np.uint8), bounds[:-1], bounds[1:])
 
     # Repeat the fields of each batch header for all records of that batch.
     facts = [
@@ -138,22 +136,29 @@ def _all_at_once(batches: Sequence[Packed]) -> pa.RecordBatch | None:
     return found if is_wanted.all() else found.filter(is_wanted)
 
 
-def _bounds(content: bytes, batches: Sequence[Packed]) -> np.ndarray | None:
-    """Return where each record begins, and where the last one ends.
+def _joined(batches: Sequence[Packed]) -> Cursor | None:
+    """Return a cursor at the start of each record, or None if their sizes do not add up.
 
     This is the only Python loop over all records. Raises IndexError.
     """
-    bounds = [0]
-    at = 0
-    end = 0
+    data = np.empty(sum(len(batch.content) for batch in batches), np.uint8)
+    target = data.data
+    sizes = [0]
+    start = 0
     for batch in batches:
+        content = batch.content
+        # This copy also loads the batch into the CPU's cache, which speeds up the loop below.
+        target[start : start + len(content)] = content
+        start += len(content)
+        at = 0
         for _ in range(batch.header.record_count):
-            at += STEPS[content[at]][content[at + 1]] or _long_step(content, at)
-            bounds.append(at)
-        end += len(batch.content)
-        if at != end or batch.header.record_count < 0:
+            size = STEPS[content[at]][content[at + 1]] or _long_step(content, at)
+            sizes.append(size)
+            at += size
+        if at != len(content) or batch.header.record_count < 0:
             return None
-    return np.fromiter(bounds, np.int64, len(bounds))
+    bounds = np.fromiter(sizes, np.int64, len(sizes)).cumsum()
+    return Cursor(data, bounds[:-1], bounds[1:])
 
 
 def _long_step(content: bytes, at: int) -> int:

@@ -198,7 +198,7 @@ def test_a_view_has_the_answer_of_postgres(pipeline: Pipeline, tmp_path: Path, s
     ("bug", "event"),
     [
         (Bug("raftlog.tables.changes.change:NetChanges._truncate"), EVENTS[0]),
-        (Bug("raftlog.jobs.query.stored_rows:StoredRows.remove"), "DELETE FROM orders"),
+        (Bug("raftlog.jobs.query.stored_rows:StoredRows.remove_distinct"), "DELETE FROM orders"),
     ],
 )
 def test_a_planted_bug_is_noticed(pipeline: Pipeline, tmp_path: Path, bug: Bug, event: str) -> None:

@@ -106,6 +106,10 @@ class StoredRows:
         return self._count > 0 and not len(self.select([name], condition, limit=1))
 
     def remove(self, ids: pa.Array) -> None:
+        self.remove_distinct(ids.unique())
+
+    def remove_distinct(self, ids: pa.Array) -> None:
+        """Like `remove`, but faster. No id may occur twice."""
         if len(ids) == 1 and not ids.null_count:  # A constant takes 3 ms, and a join 5 ms.
             row_id = self._constant_of(ids[0])
             self.remove_where(f'{HASH} = hash({row_id}) and "{ROW_ID}" = {row_id}')
@@ -121,7 +125,7 @@ class StoredRows:
         return f"decode({blob})" if self.schema.field(ROW_ID).type == pa.string() else blob
 
     def _table_of(self, ids: pa.Array) -> pa.Table:
-        return pa.table({"raftlog id": ids.unique().cast(self.schema.field(ROW_ID).type)})
+        return pa.table({"raftlog id": ids.cast(self.schema.field(ROW_ID).type)})
 
     def _delete(self, clause: str, given: pa.Table | None = None) -> pa.Table:
         if not self._count:

@@ -99,6 +99,7 @@ class TableRows:
         """Store the rows that `apply` has held back. Raises like `apply`."""
 
     def _replace(self, removed: pa.Array, rows: pa.Table, ids: pa.Array) -> None:
+        """Remove the rows with the distinct ids `removed`, and add `rows` under `ids`."""
         names = [name for name in rows.column_names if name in ALWAYS_KEPT or self._may_use(name)]
         rows = rows.select(names).append_column(ROW_ID, ids)
         if rows.schema != self.rows.schema:
@@ -106,7 +107,7 @@ class TableRows:
             self.rows.reset(rows.schema)
             if had_rows:
                 raise ReadAgain
-        self.rows.remove(removed)
+        self.rows.remove_distinct(removed)
         self.rows.add(rows)
         self._may_have_errors |= rows[ERROR].null_count < len(rows)
 
@@ -162,7 +163,7 @@ class LatestRecords(TableRows):
         superseded = raw.filter(pc.and_not(is_row, is_last))
         if len(superseded) and self._decoded(superseded, is_superseded=True).schema != rows.schema:
             rows = self._decoded(latest)
-        self._replace(ids, pa.Table.from_batches([rows]), latest[ROW_ID])
+        self._replace(ids.unique(), pa.Table.from_batches([rows]), latest[ROW_ID])
         versions = pa.table([ids, raw["timestamp_ms"]], schema=VERSIONS)
         self.deletes.append(versions.filter(pc.invert(is_row)))
 
@@ -300,7 +301,8 @@ class ChangedRows(TableRows):
         changes = self._completed(changes, names)
         errors = pa.array([change.error for change in changes], pa.string())
         rows = table_of(changes, layout).append_column(ERROR, errors)
-        self._replace(_ids(removed), rows, _ids((each.partition, each.key) for each in changes))
+        ids = _ids((each.partition, each.key) for each in changes)
+        self._replace(_ids(removed).unique(), rows, ids)
 
     def _replace(self, removed: pa.Array, rows: pa.Table, ids: pa.Array) -> None:
         # All rows must pass here. A product would round the digits that its meaning does not know.

@@ -37,6 +37,7 @@ BATCH_BYTES_MAX: Final = 100_000_000
 # The limit for one record, as in librdkafka. An empty header has 2 bytes in a batch, and 80 in
 # memory.
 HEADERS_MAX: Final = 100_000
+EXPECTED_RATIO_MAX: Final = 32  # One batch of zeros must not give the next one a huge buffer.
 # The values of the varints of one byte.
 SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))
 
@@ -168,6 +169,7 @@ class Batches:
     ) -> None:
         self.key = key
         self.broker = broker
+        self._expected_ratio = 0  # How many times larger the next batch may be when decompressed.
         self._order = order or check_order(data, start).complete
         self.offset = start  # Where the current batch begins, or `start` if that is later.
         self.end_offset = start  # Where it ends.
@@ -279,7 +281,7 @@ class Batches:
             if not aborts.is_hidden(header) and self.end_offset > self.offset:
                 content = data[start + HEADER_BYTES : position]
                 if header.attributes & COMPRESSION_MASK:
-                    content = _decompressed(header, content, size_bytes_max)
+                    content = self._decompressed(header, content, size_bytes_max)
                 wanted_end = self.end_offset if end is None else min(end, self.end_offset)
                 yield Packed(content, header, self.key, self.offset, wanted_end, self.broker)
             self.offset = max(self.offset, self.end_offset)
@@ -305,12 +307,20 @@ class Batches:
                     yield record
         self.offset = max(self.offset, self.end_offset)
 
-
-def _decompressed(header: BatchHeader, payload: bytes, size_bytes_max: int) -> bytes:
-    try:
-        return bytes(decompress_bounded(payload, header.compression, size_bytes_max=size_bytes_max))
-    except CorruptMessage as error:
-        raise _MalformedRecords(error, header) from None
+    def _decompressed(self, header: BatchHeader, payload: bytes, size_bytes_max: int) -> bytes:
+        try:
+            content = decompress_bounded(
+                payload,
+                header.compression,
+                size_bytes_max=size_bytes_max,
+                expected_bytes=len(payload) * self._expected_ratio,
+            )
+        except CorruptMessage as error:
+            raise _MalformedRecords(error, header) from None
+        # Neighbouring batches compress alike. A guess that is too small repeats the work.
+        ratio = len(content) // max(len(payload), 1)
+        self._expected_ratio = min(ratio + 2, EXPECTED_RATIO_MAX)
+        return bytes(content)
 
 
 def _records(packed: Packed) -> Iterator[Consumed]:

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
@@ -187,7 +186,7 @@ class ChangeParser:
         try:
             plan = self._plan(header, schema=None, is_envelope=True, names=(), classes=())
             assert not plan.conversions  # With this header, only a declared kind needs one.
-            return whole_rows(_values_of(raw), plan.form, plan.suspects, unused)
+            return whole_rows(_value_blocks(raw), plan.form, plan.suspects, unused)
         except UNREADABLE:
             return None
 
@@ -514,11 +513,11 @@ def _is_time_out_of_range(raw: pa.RecordBatch) -> np.ndarray:
     return (times_ms < TIMES_MS.start) | (times_ms >= TIMES_MS.stop)
 
 
-def _values_of(raw: pa.RecordBatch) -> Iterator[bytes]:
+def _value_blocks(raw: pa.RecordBatch) -> Iterator[list[bytes]]:
     """Copy only a few values at a time, so that they stay in the CPU's cache."""
     values = raw["value"]
     starts = range(0, len(values), COPIED_VALUES_MAX)
-    return chain.from_iterable(values.slice(at, COPIED_VALUES_MAX).to_pylist() for at in starts)
+    return (values.slice(at, COPIED_VALUES_MAX).to_pylist() for at in starts)
 
 
 def _text_keys(raw: pa.RecordBatch) -> pa.StringArray | None:

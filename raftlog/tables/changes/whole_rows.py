@@ -47,7 +47,7 @@ class WholeRows(NamedTuple):
 
 
 def whole_rows(
-    values: Iterable[bytes], form: Form, suspects: tuple[str, ...], unused: Collection[str]
+    blocks: Iterable[list[bytes]], form: Form, suspects: tuple[str, ...], unused: Collection[str]
 ) -> WholeRows | None:
     """Return the events as columns, or None if a row may have a placeholder.
 
@@ -60,16 +60,22 @@ def whole_rows(
         return None
     fields = tuple(field for field in form.kinds if field not in unused)
     decoder = _decoder_for(fields, skips_others=len(fields) < len(form.kinds))
-    envelopes = list(map(decoder.decode, values))
-    rows = [each.after for each in envelopes]
-    cells = list(chain.from_iterable(map(msgspec.structs.astuple, rows)))
+    cells: list[Any] = []
+    ops: list[str] = []
+    times_us: list[int | None] = []
+    # An envelope keeps its value alive. Freeing each block early keeps the work in the CPU's cache.
+    for values in blocks:
+        envelopes = list(map(decoder.decode, values))
+        rows = [each.after for each in envelopes]
+        cells += chain.from_iterable(map(msgspec.structs.astuple, rows))
+        ops += [each.op for each in envelopes]
+        times_us += [each.ts_us for each in envelopes]
     columns = {field: cells[index :: len(fields)] for index, field in enumerate(fields)}
 
     suspected = chain.from_iterable(columns.get(field, ()) for field in suspects)
     if PLACEHOLDER in cells or any(cell in PLACEHOLDERS for cell in suspected):
         return None
-    ops: list[str] = [each.op for each in envelopes]
-    return WholeRows(form, ops, [each.ts_us for each in envelopes], columns)
+    return WholeRows(form, ops, times_us, columns)
 
 
 @lru_cache(DECODERS_KEPT_MAX)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import google_crc32c
 import pytest
@@ -11,6 +13,7 @@ import pytest
 from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
+from raftlog.protocol import compression
 from raftlog.protocol.batches import Compression, Record, decode_records, encode_batch
 from raftlog.records.fetching import single_fetch
 from raftlog.records.fetching.unpacking import Batches, DamagedBatch
@@ -190,3 +193,12 @@ def test_the_number_of_headers_is_limited() -> None:
                 PARTITION, encode_batch([Record(0, 7, None, b"", (("", None),) * 100_001)]), 0
             ).checked()
         )
+
+
+def test_a_batch_like_the_one_before_is_decompressed_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    value = Random(0).randbytes(20_000) * 10
+    allocate = Mock(wraps=compression._allocate)
+    monkeypatch.setattr(compression, "_allocate", allocate)
+    data = b"".join(batch(offset, value) for offset in range(5))
+    assert [each.value for each in Batches(PARTITION, data, 0).checked()] == [value] * 5
+    assert allocate.call_count == 6  # Only the first guess is too small.
