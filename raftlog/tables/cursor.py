@@ -10,8 +10,10 @@ from typing import Final, TypeVar
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 LAST_SHIFT: Final = 63  # The tenth byte of a varint has only one bit.
+LONG_BYTES_MIN: Final = 400  # Strings with a lower average size are copied faster by `take`.
 
 T = TypeVar("T")
 
@@ -95,6 +97,9 @@ class Cursor:
         bounds = np.full(2 * len(self) + 1, len(self.data), np.int32)
         bounds[:-1:2] = starts
         bounds[1::2] = starts + sizes
+        has_nulls = is_null is not None and is_null.any()
+        if not has_nulls and sizes.sum() > max(LONG_BYTES_MIN * len(self), len(self.data) // 2):
+            return _without_gaps(self.data, bounds)
         with_gaps = pa.Array.from_buffers(
             pa.binary(), 2 * len(self), [None, pa.py_buffer(bounds), pa.py_buffer(self.data)]
         )
@@ -109,6 +114,21 @@ class Cursor:
     def is_complete(self) -> np.ndarray:
         """Return for each string whether it was as expected, and was read exactly to its end."""
         return ~self.is_bad & (self.at == self.ends)
+
+
+def _without_gaps(data: np.ndarray, bounds: np.ndarray) -> pa.BinaryArray:
+    """Copy every second part of `data`, beginning with the first.
+
+    Arrow's `take` guesses the size of its result, and copies it again when it grows. A join
+    computes the size first. For strings of 600 bytes, that takes 200 ns each instead of 350.
+    """
+    count = len(bounds) // 2
+    validity = np.full(count // 4 + 1, 0b01010101, np.uint8)  # The gaps are nulls.
+    buffers = [pa.py_buffer(each) for each in (validity, bounds, data)]
+    with_gaps = pa.Array.from_buffers(pa.binary(), 2 * count, buffers)
+    _, offsets, content = pc.binary_join_element_wise(with_gaps, b"").buffers()
+    offsets = np.frombuffer(offsets, np.int32, len(bounds))[::2].copy()
+    return pa.Array.from_buffers(pa.binary(), count, [None, pa.py_buffer(offsets), content])
 
 
 def as_text(strings: pa.BinaryArray) -> tuple[pa.StringArray, list[int]]:
