@@ -32,7 +32,7 @@ _NUMBERED_HOST: Final = re.compile(r"[^.]+-(?P<number>[0-9]+)(?:\..*)?")
 
 def variable_of(name: str) -> str:
     """Return the environment variable that sets a setting."""
-    return ENVIRONMENT_PREFIX + re.sub("[.-]", "_", name).upper()
+    return ENVIRONMENT_PREFIX + name.replace(".", "_").replace("-", "_").upper()
 
 
 def settings_in(environ: Mapping[str, str]) -> dict[str, str]:
