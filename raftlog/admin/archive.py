@@ -68,11 +68,12 @@ class ArchiveAdmin(Connected):
     ) -> list[str]:
         """Make room in the archive, and return one line for each item that is given up.
 
-        This deletes the old moments, the deleted topics and the deleted records. None of them can
-        be restored afterwards. Before and after the deletion, it does what `archive_now` does.
+        This deletes the old restore points, the deleted topics and the deleted records. None of
+        them can be restored afterwards. Before and after the deletion, it does what `archive_now`
+        does.
 
-        It also works if the store is full. Then it first deletes what the newest moment does not
-        need, so that there is room for another moment.
+        It also works if the store is full. Then it first deletes what the newest restore point
+        does not need, so that there is room for another one.
 
         Args:
             dry_run: Only return the lines, and delete nothing.
@@ -262,5 +263,5 @@ def _still_waiting(reports: Mapping[int, ArchiveReport], *, age_ms_max: float) -
         if report.slowest is not None:
             return f"broker {node} is uploading {report.slowest.partition}"
         holders = [each.moment_holder for each in reports.values() if each.moment_holder]
-        return holders[0] if holders else "the cluster is recording a moment"
+        return holders[0] if holders else "the cluster is recording a restore point"
     return None

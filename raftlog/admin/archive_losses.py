@@ -65,7 +65,7 @@ def _of_new(brokers: Brokers) -> list[str]:
     names = [topic.name for topic in brokers.retry(brokers.metadata).topics]
     return [
         *_only_archived(brokers, tiered_among(brokers, names)),
-        "the earlier moments and the deleted topics of the former archive",
+        "the earlier restore points and the deleted topics of the former archive",
     ]
 
 

@@ -43,7 +43,7 @@ class ArchiveSettings(StreamsSettings):
         86400000,
         (
             "How far back in time a restore can go. Deleted records stay in the archive for "
-            "this long. 0: only to the newest moment."
+            "this long. 0: only to the newest restore point."
         ),
         _CLUSTER_WIDE,
         minimum=0,

@@ -190,7 +190,7 @@ class JobMetricsServer(TCPServer):
             jobs, diagnosis = jobs_and_diagnosis(self._session, with_advice=False)
         except ClientError as error:
             # The scrape must fail, because old values or none at all would look healthy.
-            problem = f"can't read the status of jobs: {error}"
+            problem = f"can't read the reports of jobs: {error}"
             if problem != self._problem:
                 self._warn(problem)
             self._problem = problem

@@ -54,7 +54,7 @@ def group_verdict(
     is_behind = lag is not None and lag > partition_count
     if kind not in ("consumer", "queue"):  # The others have no members while they run.
         may_be_down = kind in ("sink", "sql") and (is_behind or is_unknown)
-        return GroupVerdict("no status", "unknown" if may_be_down else "idle")
+        return GroupVerdict("no report", "unknown" if may_be_down else "idle")
 
     if not has_members:
         state = "no workers" if kind == "queue" else "no consumers"

@@ -1,4 +1,4 @@
-"""Writes and reads the status of jobs in the cluster.
+"""Writes and reads the reports of jobs in the cluster.
 
 Each job has a compacted topic with one partition. Its status is the last record with the key
 `status`: a JSON object with a `version` and the fields of `JobStatus`, except the name, the time
@@ -149,7 +149,7 @@ def read_status(brokers: Brokers, name: str) -> JobStatus:
     try:
         status = _last_report(brokers, name)
     except (ClientError, RaftlogError) as error:
-        return _unknown(name, f"its status can't be read: {error}")
+        return _unknown(name, f"its report can't be read: {error}")
     if status is None:
         return _unknown(name, "it has not reported yet, or its release is newer than this one")
     return _as_of_now(brokers, status)

@@ -26,7 +26,8 @@ from raftlog.text.display import iso_time
 
 LATEST: Final = "latest"
 NO_MOMENT: Final = (
-    "the archive has no moment: it is new, or a broker of an earlier release or of Apache Kafka "
+    "the archive has no restore point: it is new, "
+    "or a broker of an earlier release or of Apache Kafka "
     "was in its cluster. Groups may be ahead of "
     "their programs' output, and purged input may have no output. "
     "Reset the groups to before `complete until`"
@@ -87,7 +88,7 @@ def _passed_over(moments: Sequence[MomentId], at: At) -> list[str]:
     time = iso_time(by_clock[-1].time_ms)
     return [
         (
-            f"the moment {time} was passed over: an earlier moment has a later time, "
+            f"the restore point {time} was passed over: an earlier restore point has a later time, "
             f"so a clock was wrong. To restore it anyway, give --at {time}"
         )
     ]
@@ -115,7 +116,7 @@ async def choose_basis(store: ObjectStore, at: At, reports: Sequence[Progress] =
         raise InvalidArgument(_no_such_moment(moments, at))
     if basis.moment is not None or basis.state.head.has_moments:
         basis.losses += (
-            f"{loss}. The groups and deletions of that moment are lost" for loss in losses
+            f"{loss}. The groups and deletions of that restore point are lost" for loss in losses
         )
     basis.notices += _passed_over(moments, at)
     return basis
@@ -164,7 +165,7 @@ async def _with_later_metadata(store: ObjectStore, found: Basis | None) -> Basis
     try:
         state = await read_state(store, notice=found.losses.append)
     except ObjectDamaged as error:
-        found.losses.append(f"{error}. The metadata of the moment is used")
+        found.losses.append(f"{error}. The metadata of the restore point is used")
         return found
     # Compare again: if the newest state is damaged, `read_state` has returned an older one.
     if (state.head.stamp.generation, state.head.stamp.offset) <= (own.generation, own.offset):
@@ -179,11 +180,11 @@ async def _with_later_metadata(store: ObjectStore, found: Basis | None) -> Basis
 def _no_such_moment(moments: Sequence[MomentId], at: At) -> str:
     if not moments or not isinstance(at, int):
         return (
-            "the archive has no moment: it is new, "
+            "the archive has no restore point: it is new, "
             "or not all brokers of its cluster were upgraded. Restore without --at"
         )
     oldest = f"The oldest is {iso_time(moments[0].time_ms)}; see --list"
-    text = f"the archive has no moment before {iso_time(at)}. {oldest}"
+    text = f"the archive has no restore point before {iso_time(at)}. {oldest}"
     return ". Note that ".join([text, *_passed_over(moments, at)])
 
 
@@ -199,4 +200,4 @@ def holder_notices(basis: Basis, reports: Sequence[Progress]) -> list[str]:
     if not held:
         return []
     newest = max(held, key=lambda report: report.written_ms)
-    return [f"the next moment was held back, because {newest.moment_holder}"]
+    return [f"the next restore point was held back, because {newest.moment_holder}"]

@@ -355,7 +355,7 @@ class _Chooser:
         found = self._found
         if self._has_diverged:
             found.notices.append(
-                "after the moment, a leader has lost records of it. They are restored, "
+                "after the restore point, a leader has lost records of it. They are restored, "
                 "and that leader's later records are left out"
             )
             return

@@ -217,7 +217,7 @@ def _kept_after_moment(partitions: Sequence[RestoredPartition]) -> Iterator[str]
     ]
     if later:
         yield (
-            f"records from after the moment are kept in {counted(len(later), 'partition')}, "
+            f"records from after the restore point are kept in {counted(len(later), 'partition')}, "
             f"such as {later[0]}. State that a program keeps in a "
             "topic, like a changelog or Connect's offsets, may be ahead of its output. "
             "--at latest leaves them out"

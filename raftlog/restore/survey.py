@@ -455,12 +455,13 @@ def _undo_lowered_retentions(
             )
             chosen.topics[name] = topic
             chosen.notices.append(
-                f"cleanup.policy of {name} was changed after the moment, so it has its former value"
+                f"cleanup.policy of {name} was changed after the restore point, "
+                "so it has its former value"
             )
         if lowered:
             chosen.topics[name] = topic._replace(configs={**topic.configs, **lowered})
             chosen.notices.append(
-                f"{' and '.join(lowered)} of {name} was lowered after the moment, "
+                f"{' and '.join(lowered)} of {name} was lowered after the restore point, "
                 "so it has its former value"
             )
 

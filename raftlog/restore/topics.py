@@ -204,7 +204,7 @@ def _undo_deletions(chosen: Chosen, earlier: MetadataImage, image: MetadataImage
         ):
             replaced = ", in place of the later one with that name" if name in chosen.topics else ""
             chosen.notices.append(
-                f"{name} was deleted after the moment, so it is restored{replaced}"
+                f"{name} was deleted after the restore point, so it is restored{replaced}"
             )
             chosen.add(topic, earlier.topic_configs(name))
 

@@ -91,7 +91,7 @@ class MomentVerifier:
         this_pass = _Pass(listings=listings, takes=takes)
         losses: dict[MomentId, list[str]] = {}
         for count, moment_id in enumerate(moments):
-            self._on_progress(Progress("verifying moments", count, len(moments)))
+            self._on_progress(Progress("verifying restore points", count, len(moments)))
             if moment_id in self._whole:
                 continue
             if found := await self._losses_of(moment_id, this_pass):

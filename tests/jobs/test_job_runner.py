@@ -128,8 +128,8 @@ def test_work_that_hangs_is_stuck(brokers: Brokers, monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     ("api", "error", "line"),
     [
-        ("CreateTopics", "TOPIC_AUTHORIZATION_FAILED", "continuing without a status"),
-        ("Produce", "TOPIC_AUTHORIZATION_FAILED", "continuing without a status"),
+        ("CreateTopics", "TOPIC_AUTHORIZATION_FAILED", "continuing without a report"),
+        ("Produce", "TOPIC_AUTHORIZATION_FAILED", "continuing without a report"),
         ("JoinGroup", "GROUP_AUTHORIZATION_FAILED", "active without its group"),
     ],
 )

@@ -121,7 +121,7 @@ def test_damage_to_an_earlier_moment_fails_a_check_but_not_a_restore(tmp_path: P
     run_here("restore", str(archive), "--dry-run")
     check = ("restore", str(archive), "--dry-run", "--verify")
     text, _ = run_here(*check, status=1)
-    assert iso_time(oldest_ms) in text.partition("Moments that are damaged")[2]
+    assert iso_time(oldest_ms) in text.partition("Restore points that are damaged")[2]
     report = json.loads(run_here("--json", *check, status=1)[0])
     (damaged,) = report["damaged_moments"]
     assert (damaged["moment_ms"], report["losses"]) == (oldest_ms, [])

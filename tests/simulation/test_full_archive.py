@@ -96,9 +96,9 @@ async def test_deleted_records_leave_a_full_store_on_request(
         objects = dict(scene.store.objects)
         preview = await answer(scene, FREEABLE)
         moments, deleted, newest = preview.lines
-        assert " moment" in moments
+        assert " restore point" in moments
         assert "records of events-0" in deleted
-        assert "newest moment" in newest
+        assert "newest restore point" in newest
         assert scene.store.objects == objects
         assert await free(scene, f"{FREE} {preview.preview_id}") == (moments, deleted)
         await until_archived(scene)
@@ -188,7 +188,7 @@ async def test_a_mistake_after_the_preview_can_be_undone(
         await until_archived(scene)
     await scene.delete_records(6)
     previews = {node: await ask(node, FREEABLE) for node in scene.cluster.node_ids}
-    assert "newest moment" in previews[other].lines[-1]
+    assert "newest restore point" in previews[other].lines[-1]
     await until_archived(scene)
     before_mistake = (await list_moments(scene.store.client()))[-1]
     await scene.delete_records(12)
@@ -269,7 +269,7 @@ async def test_no_moment_that_was_under_way_during_the_preview_stays_without_its
                 survey = await survey_of(scene, objects, tmp_path, selection)
                 assert (survey.losses, survey.damaged_moments) == ([], []), order
     assert (young_keys <= objects.keys()) == (change == "written")
-    is_announced = "the newest moment" in preview.lines[-1]
+    is_announced = "the newest restore point" in preview.lines[-1]
     assert is_announced == (before.key not in objects)
 
 

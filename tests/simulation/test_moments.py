@@ -96,7 +96,10 @@ async def test_input_is_neither_passed_nor_purged_while_its_output_is_not_archiv
     assert await numbers_in(restored, "work") == list(range(6))
     assert await Program(restored).committed("stage", "work") == 0
     assert findings.moved_groups == [MovedGroup("stage", "work", 0, 6, 0, "moment")]
-    assert "the next moment was held back, because done-0 is not uploaded yet" in findings.notices
+    assert (
+        "the next restore point was held back, because done-0 is not uploaded yet"
+        in findings.notices
+    )
 
 
 @on_stage()
@@ -153,7 +156,7 @@ async def test_a_topic_is_not_compacted_if_it_became_so_after_the_moment(scene: 
     await asyncio.sleep(INTERVAL_S)
     restored, findings = await restore(scene.store, Selection())
     assert restored.cluster.newest.topic_configs("work")["cleanup.policy"] == "delete"
-    assert "cleanup.policy of work was changed after the moment" in str(findings.notices)
+    assert "cleanup.policy of work was changed after the restore point" in str(findings.notices)
 
 
 @on_stage()
@@ -187,7 +190,7 @@ async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_
             restored, findings = await restore(scene.store, Selection(at=at))
             assert await numbers_in(restored, "work") == list(range(count))
             assert (
-                "the next moment was held back, because done-0 has an open transaction"
+                "the next restore point was held back, because done-0 has an open transaction"
                 in findings.notices
             )
             assert ("may be ahead of its output" in str(findings.notices)) is (at is None)
@@ -213,7 +216,9 @@ async def test_a_partition_without_a_leader_holds_the_moment_back_and_costs_othe
     await asyncio.sleep(7 * INTERVAL_S)
     _, findings = await planned(scene, tmp_path)
     assert [each.end for each in findings.partitions if each.topic == "work"] == [7]
-    assert "the next moment was held back, because events-0 has no leader" in findings.notices
+    assert (
+        "the next restore point was held back, because events-0 has no leader" in findings.notices
+    )
 
 
 @pytest.mark.long
@@ -326,7 +331,7 @@ async def test_deleted_records_leave_the_archive_with_the_last_moment_that_has_t
         [0],
     )
     await scene.until(lambda: not stored())
-    with pytest.raises(InvalidArgument, match="no moment before"):
+    with pytest.raises(InvalidArgument, match="no restore point before"):
         await restore(scene.store, Selection(at=before_ms), read_only=True)
 
 
@@ -375,7 +380,7 @@ async def test_a_moment_from_a_clock_that_was_behind_does_not_hide_the_one_befor
     offset, notices = await offset_at(wrong.time_ms)
     assert offset == 6
     assert "passed over" not in notices
-    with pytest.raises(InvalidArgument, match=r"no moment before .* passed over"):
+    with pytest.raises(InvalidArgument, match=r"no restore point before .* passed over"):
         await offset_at(wrong.time_ms + 1)
 
 

@@ -100,7 +100,7 @@ async def test_a_group_does_not_keep_its_offset_for_the_next_topic_of_that_name(
     _, findings = await planned(scene, tmp_path)
     assert (findings.moved_groups, findings.partitions[0].end) == ([], 2)
     assert (
-        "events was deleted after the moment, so it is restored, "
+        "events was deleted after the restore point, so it is restored, "
         "in place of the later one with that name"
     ) in findings.notices
     moments = {

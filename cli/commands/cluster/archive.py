@@ -15,7 +15,7 @@ from ...options import YesOption
 from ...terminal.output import StatusLine, confirm, print_json, print_text, print_warning
 from .command import app
 
-NOTHING: Final = "the archive has no old moments, deleted topics or deleted records"
+NOTHING: Final = "the archive has no old restore points, deleted topics or deleted records"
 UNTIL_ARCHIVED: Final = "Until the uploads have caught up, a restore may need --accept-loss."
 
 
@@ -27,7 +27,7 @@ def archive(
         typer.Option(
             "--free",
             help=(
-                "First give up old moments, deleted topics and deleted records. "
+                "First give up old restore points, deleted topics and deleted records. "
                 "This works on a full store."
             ),
         ),

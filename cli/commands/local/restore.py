@@ -142,8 +142,8 @@ def restore(
         typer.Option(
             "--list",
             help=(
-                "Only list the moments that can be restored. "
-                "With --at, the list ends with the moment that --at chooses."
+                "Only list the restore points. "
+                "With --at, the list ends with the restore point that --at chooses."
             ),
         ),
     ] = False,
@@ -153,7 +153,7 @@ def restore(
             "--at",
             metavar="TIME",
             help=(
-                "Cut all partitions at the newest moment before this time, such as -2h, "
+                "Cut all partitions at the newest restore point before this time, such as -2h, "
                 "or at `latest`."
             ),
         ),
@@ -173,7 +173,8 @@ def restore(
         typer.Option(
             "--verify",
             help=(
-                "Read all records of this restore and of all moments, and name the damaged moments."
+                "Read all records of this restore and of all restore points, "
+                "and name the damaged restore points."
             ),
         ),
     ] = False,
@@ -224,8 +225,8 @@ def restore(
     The new cluster has the topics, configs, groups, users, ACLs, quotas and schemas of the archive.
     Tiered records stay in the archive, and the others are downloaded.
 
-    Groups and deletions return to the archive's newest moment (a consistent restore point), so no
-    group skips input. Later records are kept, unless --at is given.
+    Groups and deletions return to the archive's newest restore point, so no group skips input.
+    Later records are kept, unless --at is given.
 
     The new cluster takes the archive over: the original cluster can neither upload nor delete any
     more. An interrupted restore can be repeated.
@@ -315,10 +316,11 @@ def show_moments(session: CommandSession, archive: str, settings: dict[str, str]
     if session.as_json:
         print_json(rows)
     elif rows:
-        print_rows(("moment",), rows)
+        print_rows(("restore_point",), [{"restore_point": row["moment"]} for row in rows])
     else:
         print_text(
-            "the archive has no moment: it is new, or not all brokers of its cluster were upgraded"
+            "the archive has no restore point: it is new, "
+            "or not all brokers of its cluster were upgraded"
         )
     return EXIT_OK
 
@@ -361,8 +363,16 @@ def show_tables(result: Restore) -> None:
         for row in torn_rows(result)
     ]
     damaged = [
-        {"moment": iso_time(each.moment_ms), "problems": len(each.losses), "first": each.losses[0]}
+        {
+            "restore_point": iso_time(each.moment_ms),
+            "problems": len(each.losses),
+            "first": each.losses[0],
+        }
         for each in findings.damaged_moments
+    ]
+    moved = [
+        asdict(each) | {"reason": "restore point" if each.reason == "moment" else each.reason}
+        for each in findings.moved_groups
     ]
     tables = (
         (
@@ -373,7 +383,7 @@ def show_tables(result: Restore) -> None:
         (
             "Groups that are moved",
             ("group", "topic", "partition", "former_offset", "offset", "reason"),
-            list(map(asdict, findings.moved_groups)),
+            moved,
         ),
         (
             "Transactions that are torn, or may be",
@@ -386,7 +396,7 @@ def show_tables(result: Restore) -> None:
             expired,
         ),
         ("Deleted topics, which --deleted restores", ("topic", "topic_id", "deleted"), deleted),
-        ("Moments that are damaged", ("moment", "problems", "first"), damaged),
+        ("Restore points that are damaged", ("restore_point", "problems", "first"), damaged),
     )
     for title, columns, rows in tables:
         if rows:
@@ -402,7 +412,7 @@ def show_summary(result: Restore) -> None:
         for name, count in findings.counts.items()
     )
     times = {
-        "moment": time_text(findings.moment_ms) or "none",
+        "restore_point": time_text(findings.moment_ms) or "none",
         "metadata_of": time_text(findings.metadata_ms),
         "complete_until": time_text(findings.complete_ms),
     }

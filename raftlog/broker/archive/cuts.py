@@ -284,7 +284,7 @@ class Cuts:
         transactions.commit_pause.end()
         watched = partial(self._upload_all, recording)
         self.work.spawn(
-            self._archive.unexpected.lasting(watched, "uploading the records of a moment")
+            self._archive.unexpected.lasting(watched, "uploading the records of a restore point")
         )
 
     def _give_up(self, recording: _Recording, reason: str) -> None:

@@ -110,7 +110,9 @@ class Freeing:
         lines = [item.text for item in items]
         if shown.newest_moment is not None and shown.is_needed_by(history):
             time = iso_time(shown.newest_moment.time_ms)
-            lines.append(f"the newest moment, {time}, which is older than some of these deletions")
+            lines.append(
+                f"the newest restore point, {time}, which is older than some of these deletions"
+            )
         if rest_count := len(found) - len(items):
             node_id = self._archive.settings.node_id
             lines.append(
@@ -397,4 +399,6 @@ def _giving_up(old: Sequence[MomentId]) -> list[_Item]:
     if not old:
         return []
     times = f"from {iso_time(old[0].time_ms)} to {iso_time(old[-1].time_ms)}"
-    return [_Item(text=f"{counted(len(old), 'moment')} {times}", keys=[each.key for each in old])]
+    return [
+        _Item(text=f"{counted(len(old), 'restore point')} {times}", keys=[each.key for each in old])
+    ]

@@ -62,7 +62,7 @@ from raftlog.protocol.apis import ApiKey
 from raftlog.slices import in_slices
 from raftlog.storage.archive.archived_moments import KEYS_PER_REQUEST, list_moments, read_moment
 
-RECORDING: Final = "recording a moment in the archive"
+RECORDING: Final = "recording a restore point in the archive"
 # Changes wait for this share of `archive.interval.ms`. It is a little below `uploads.DUE_SHARE`, so
 # that records are uploaded once, for the moment, and not also on their own schedule.
 DUE_SHARE: Final = 0.65
@@ -108,7 +108,9 @@ class Recorder:
         if question.step not in (Step.REQUEST, Step.OUTCOME):
             return await self._cuts.answer(question)
         if not self._is_active():
-            return Answer(obstacle=f"broker {self._archive.settings.node_id} records no moments")
+            return Answer(
+                obstacle=f"broker {self._archive.settings.node_id} records no restore points"
+            )
         if question.step is Step.REQUEST:
             self.request()
             return Answer(look_number=self._begun_number + 1)
@@ -189,7 +191,7 @@ class Recorder:
 
     def _held_back(self, reason: str) -> None:
         if reason != self._archive.history.holder:
-            logger.debug("the next moment of the archive is held back: %s", reason)
+            logger.debug("the next restore point of the archive is held back: %s", reason)
         self._archive.history.holder = reason
 
     async def _look(self) -> None:
@@ -271,7 +273,7 @@ class Recorder:
         try:
             await self._archive.history.begin_at(moment_id)
         except ObjectDamaged as error:
-            logger.warning("%s. No restore can return to that moment", error)
+            logger.warning("%s. No restore can return to that restore point", error)
             self._damaged.add(moment_id)
             if moment_id == self._moments[-1]:
                 self._recorded = None

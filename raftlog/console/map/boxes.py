@@ -118,7 +118,7 @@ class _Builder:
 
     def add_job(self, job: JobStatus) -> None:
         box = self._add("job", job.kind, job.name)
-        box.state = job.state if job.reported_ms else "no status"
+        box.state = job.state if job.reported_ms else "no report"
         box.lag = job.lag_records
         box.problems = self._survey.problems[job.name]
         box.health = job.health

@@ -50,7 +50,7 @@ class Question(Struct, frozen=True, omit_defaults=True):
         try:
             return msgspec.json.decode(name.removeprefix(MOMENT_CONFIG_PREFIX), type=cls)
         except (msgspec.DecodeError, RecursionError) as error:
-            raise ValueError(f"it is no step of a moment: {error}") from None
+            raise ValueError(f"it is not a step of a restore point: {error}") from None
 
 
 class Answer(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -72,4 +72,4 @@ class Answer(Struct, frozen=True, kw_only=True, omit_defaults=True):
         try:
             return msgspec.msgpack.decode(base64.b64decode("".join(values)), type=cls)
         except (msgspec.DecodeError, RecursionError) as error:
-            raise ValueError(f"it has not answered the step of a moment: {error}") from None
+            raise ValueError(f"it has not answered the step of a restore point: {error}") from None

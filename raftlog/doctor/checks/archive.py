@@ -55,7 +55,7 @@ ADVICE: Final = {
             Fix(
                 "raftlog cluster archive --free",
                 (
-                    "shows the old moments, deleted topics and deleted records, "
+                    "shows the old restore points, deleted topics and deleted records, "
                     "and asks before it gives them up"
                 ),
             ),
@@ -341,9 +341,8 @@ def _late_moment(reports: Reports) -> Iterator[Finding]:
             for report in reports.values()
             if report.moment_holder
         ]
-        text = (
-            f"the archive has no moment of the last {_time_text(moment_ms)}{''.join(holders[:1])}"
-        )
+        holder = "".join(holders[:1])
+        text = f"the archive has no restore point of the last {_time_text(moment_ms)}{holder}"
         meaning = (
             "A restore would move all groups back by that time, "
             "and nothing that was deleted since then leaves the archive."

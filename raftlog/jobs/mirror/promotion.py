@@ -555,7 +555,7 @@ def _forced(target: Brokers, topics: Collection[TopicName]) -> Promotion:
         missing.append(f"{key} lacks what the source had from offset {bounds[key].end} on{newest}")
     notes = (
         "a transaction may be here with its records in only some of its partitions",
-        "groups are at the mirror's last moment, so they may read records again",
+        "groups are at the mirror's last restore point, so they may read records again",
         "share groups are not copied without --groups, without the rights, or by a mirror of an "
         "earlier release: one that no note names runs all its jobs again, or skips them; "
         "see `raftlog docs standby-site`",

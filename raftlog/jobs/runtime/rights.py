@@ -23,13 +23,13 @@ def reporting_problems(brokers: Brokers, name: str, *, has_standby: bool = True)
     topic = job_topic(name)
     problems = []
     if not may_use_topic(brokers, topic, "WRITE"):
-        problems.append(f"it will have no status: it needs WRITE on the topic {topic}")
+        problems.append(f"it will have no report: it needs WRITE on the topic {topic}")
     elif not brokers.leaders([topic]):
         error = create_if_missing(
             brokers, topic, partitions=1, configs=TOPIC_CONFIGS, validate_only=True
         )
         if error is not None:
-            problems.append(f"it will have no status: it can't create the topic {topic}: {error}")
+            problems.append(f"it will have no report: it can't create the topic {topic}: {error}")
     if has_standby and not _may_join(brokers, topic):
         problems.append(f"it can't have a standby: it needs READ on the group {topic}")
     return problems

@@ -404,7 +404,7 @@ class Reporter:
             self.is_failing = False
         except (ClientError, RaftlogError) as error:
             if not self.is_failing:
-                self._log(f"continuing without a status in the cluster: {error}")
+                self._log(f"continuing without a report in the cluster: {error}")
             self.is_failing = True
         self._written_s = time.monotonic()
 

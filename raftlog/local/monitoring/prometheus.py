@@ -100,7 +100,7 @@ change. A majority of the controllers must run."}
         expr: up{job="raftlog-jobs"} == 0
         for: 5m
         annotations: {summary: "raftlog metrics jobs at {{ $labels.instance }} is down, or \
-can't read the status of jobs."}
+can't read the reports of jobs."}
       - alert: PipelineProblem
         expr: max by (subject) (raftlog_problem{level="problem"}) > 0
         for: 5m

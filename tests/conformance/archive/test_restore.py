@@ -118,7 +118,7 @@ def wait_for_archive(
             "is newer than the archived metadata" in notice for notice in findings.notices
         )
         is_whole &= not is_complete or not any(
-            "after the moment" in notice for notice in findings.notices
+            "after the restore point" in notice for notice in findings.notices
         )
         is_whole &= not is_complete or all(
             each.reason != "moment" for each in findings.moved_groups
@@ -711,7 +711,7 @@ def test_a_topic_that_is_newer_than_the_metadata_comes_back(archive: Path, tmp_p
         pytest.param(
             ["--at", "2001-01-01", "--read-only"],
             2,
-            "no moment before 200",
+            "no restore point before 200",
             id="moment-before-the-archive",
         ),
         pytest.param(["--voters", "north"], 2, "is not ID@HOST:PORT", id="malformed-voters"),
