@@ -136,6 +136,6 @@ def test_a_list_ends_with_the_moment_that_the_time_chooses() -> None:
     )
     assert [row["moment_ms"] for row in json.loads(listed)] == older
     assert (
-        "no moment before"
+        "no restore point before"
         in run_here("restore", str(MOMENTS), "--list", "--at", "2001-01-01", status=2)[1]
     )
