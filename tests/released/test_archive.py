@@ -51,7 +51,7 @@ def test_the_bucket_is_restored(tmp_path: Path) -> None:
     assert findings.complete_ms
     assert not findings.losses
     assert findings.moment_ms is None
-    assert "the archive has no moment" in str(findings.notices)
+    assert "the archive has no restore point" in str(findings.notices)
     assert {"groups": 1, "users": 1, "quotas": 1, "schemas": 1}.items() <= findings.counts.items()
     with in_kit(new) as cluster:
         assert [record.value for record in cluster.records("prices", count=3)] == [b"a", b"b", b"c"]
