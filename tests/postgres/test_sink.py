@@ -240,6 +240,32 @@ def test_an_unlogged_table_gets_the_sql_that_fixes_it(target: Target, database: 
 
 
 @long
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_released_state_tells_a_truncation_from_a_restore(
+    database: Database, is_restored: bool
+) -> None:
+    sample = Path(__file__).parents[1] / "released/sink-filenode-1/postgres.json"
+    state = json.loads(sample.read_bytes())
+    database.run("CREATE TABLE orders (_offset bigint)")
+    # The server chooses these numbers. The table's first file has the number of its OID.
+    oid = database.value("SELECT 'orders'::regclass::oid::bigint")
+    shift = oid - state["oid"] - is_restored
+    state |= {name: state[name] + shift for name in ("oid", "filenode")}
+    database.run(
+        "CREATE TABLE raftlog_sinks (table_name text PRIMARY KEY, state json, id regclass)",
+        f"INSERT INTO raftlog_sinks VALUES ('orders', $q${json.dumps(state)}$q$, 'orders')",
+        "TRUNCATE orders",
+    )
+    losses: list[str] = []
+    with closing(Connection(database.url)) as connection:
+        store = PostgresStore(connection, "orders")
+        store.on_loss = losses.append
+        store.load(state["topic_id"])
+    assert store.state.offsets == {0: 5}
+    assert ["was truncated" in loss for loss in losses] == ([] if is_restored else [True])
+
+
+@long
 def test_a_state_with_wrong_types_is_refused(target: Target, database: Database) -> None:
     target.sink('{"n": 1}')
     state = database.value("SELECT state FROM raftlog_sinks")

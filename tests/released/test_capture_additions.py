@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 
 from raftlog.jobs.capture.state import HiddenColumns, KeyShape, Remains, Shape, decode_state
-from raftlog.records.captured.definitions import Cut, Erasure
+from raftlog.records.captured.definitions import Cut, Erasure, decode_definition
 from raftlog.records.captured.placeholders import LITERALS_HEADER
 
 
@@ -75,3 +75,21 @@ def test_the_choice_of_erasure_and_its_published_waits():
         True, (Cut(1000, {0: 7}),), Cut(3000, {0: 9}), 2000, replaced, 4000, True
     )
     assert remains.keyless == Cut(700, {0: 3})
+
+
+def test_the_meanings_of_columns_and_the_erasure_in_a_definition():
+    value = values_in("column-meanings-1/records.tsv")[b"public.orders"]
+    definition = decode_definition("shop1.public.orders", value)
+    assert [
+        (each.base_type, each.labels, each.collation, each.casing) for each in definition.columns
+    ] == [
+        ("integer", (), "", ""),
+        ("public.mood", ("sad", "ok", "happy"), "", ""),
+        ("bpchar", (), "", "ascii"),
+        ("text", (), "de-x-icu", "full"),
+    ]
+    cut = Cut(1798880618453, {0: 2})
+    assert definition.erasure == Erasure(is_on=True, cuts=(cut,), only_inserts_ms=1798934400000)
+
+    state = decode_state("_capture.shop1", values_in("column-meanings-1/state.tsv"))
+    assert state.tables["public.orders"].description.columns == definition.columns

@@ -1,14 +1,15 @@
 """Version 1 of a job's status and of a dismissal. Later releases must read all samples.
 
-No job wrote the dismissal or the status of 0.6, which has a value in each new field.
+No job wrote the dismissal or the reports of 0.6, which together have a value in each new field.
 """
 
 from pathlib import Path
 
-from raftlog.pipeline.bad_records import BadTable, Mark
+from raftlog.jobs.runtime.work import work_id_of
+from raftlog.pipeline.bad_records import BadTable, Mark, table_id_of
 from raftlog.pipeline.dismissals import _marks_in
 from raftlog.pipeline.problems import Cause, Problem
-from raftlog.pipeline.reports import JobStatus, Request, Run, Wait
+from raftlog.pipeline.reports import Checkpoint, JobStatus, Request, Run, Wait
 from raftlog.pipeline.requests import request_in
 from raftlog.pipeline.status import KEY, decode
 from raftlog.pipeline.traffic import LastRefusal, Traffic
@@ -97,3 +98,29 @@ def test_the_traffic_of_an_http_input_is_read():
     )
     assert [each.code for each in job.problems] == [Cause.REQUESTS_REFUSED]
     assert job.alerts == (job.problems[0].detail,)  # Earlier releases see the problem here.
+
+
+def test_a_pause_is_read():
+    mirror = status_of("0.6-control", "standby")
+    assert mirror.state == "paused"
+    assert mirror.run == Run(
+        retentions_ms=(("orders", 604800000),),
+        turn="0123456789abcdef",
+        heard_serial=7,
+        checkpoint=Checkpoint(Request(serial=7, action="pause"), 12),
+        paused_ms=1700000000000,
+        is_watched=True,
+        complete_ms=1699999999000,
+    )
+
+
+def test_an_end_and_a_repair_are_read():
+    view = status_of("0.6-control", "sums")
+    assert (view.state, view.run.ended_ms, view.computes) == ("ended", 1700000000000, "all rows")
+    assert status_of("0.6-control", "lake").run == Run(is_repairing=True, repaired_count=2)
+
+
+def test_the_hashes_of_stored_ids_stay_the_same():
+    """Another hash would reopen dismissed records, or make a job look like another one."""
+    assert table_id_of("köln", [(0, 1)]) == "638d57ba97e427e0"
+    assert work_id_of("köln", [1], None) == "2c09d2d28438479c"

@@ -1,7 +1,10 @@
 """Version 1 of a log directory's journal, after a power cut.
 
 Two logs have eight records each, of which their segments have four. Both halves are in use.
-The sample never changes: later releases must read it.
+In `log-journal-named-1`, the inventory also names the journal, and each ticket names its topic.
+`durable-ends-1` has that inventory just after the replay.
+
+The samples never change: later releases must read them.
 """
 
 import asyncio
@@ -16,6 +19,7 @@ from raftlog.datadir.full_disk import free_space
 from raftlog.datadir.journals import journal_obstacles
 from raftlog.errors import StorageError
 from raftlog.storage.disk.files import OsFiles
+from raftlog.storage.side_files import inventory
 from raftlog.storage.side_files.checkpoints import MetaProperties
 from tests.in_process import run_here
 from tests.simulation.one_log.journal_sweep import start
@@ -28,6 +32,11 @@ WHOLE = {"flights-3": 8, "other-0": 8}
 @pytest.fixture
 def data(tmp_path: Path) -> Path:
     return shutil.copytree(SAMPLE, tmp_path / "data")
+
+
+@pytest.fixture
+def named(tmp_path: Path) -> Path:
+    return shutil.copytree(SAMPLE.with_name("log-journal-named-1"), tmp_path / "named")
 
 
 def start_and_stop(*directories: Path) -> tuple[dict[str, int], int]:
@@ -121,3 +130,26 @@ def test_freeing_the_disk_keeps_the_end_of_a_log(data):
     plan = free_space(data, ["flights"], open_store=None, execute=True, on_plan=lambda _plan: None)
     assert [deletion.end_offset for deletion in plan.deletions] == [8]
     assert start_and_stop(data) == (WHOLE, 0)
+
+
+def test_a_named_journal_is_replayed(named):
+    assert start_and_stop(named) == (WHOLE, 0)
+
+
+def test_a_journal_with_another_name_is_a_leftover(named):
+    found = inventory.read(OsFiles(), str(named))
+    (journal,) = (named / "raftlog-journal").glob("*.v1")
+    assert found.may_rely_on(journal.name)
+    assert not found.may_rely_on("0123456789abcdef.v1")
+
+
+def test_a_ticket_of_another_topic_is_not_replayed(named):
+    shutil.copy(named / "other-0/partition.metadata", named / "flights-3")
+    (named / "recovery-point-offset-checkpoint").unlink()
+    ends, _ = start_and_stop(named)
+    assert ends == WHOLE | {"flights-3": 4}
+
+
+def test_the_ends_that_a_replay_has_proven():
+    found = inventory.read(OsFiles(), str(SAMPLE.with_name("durable-ends-1")))
+    assert (found.has_journal, found.durable_ends) == (False, WHOLE)

@@ -39,6 +39,14 @@ def test_the_stops():
     assert Stop.parse(claim.restore).reason is Reason.RESTORED
 
 
+def test_the_partitions_and_the_loss_of_a_stop():
+    texts = STOPPED.with_name("suffixes.txt").read_text().splitlines()
+    diverged, deleted = map(Stop.parse, texts)
+    assert (diverged.partitions, str(diverged)) == ([0, 3], "orders-3: it differs")
+    assert (deleted.partitions, deleted.doubt("orders").id) == ([1], "0123456789abcdef-5")
+    assert [diverged.encode(), deleted.encode()] == texts
+
+
 @pytest.mark.parametrize("text", ["2 deleted 0 later", "1 other 0 later", "by hand"])
 def test_an_unknown_stop_is_never_accepted(text):
     assert not Stop.parse(text).can_be_accepted(keeps_offsets=False)

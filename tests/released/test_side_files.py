@@ -6,9 +6,10 @@ The samples never change: later releases must read them.
 import uuid
 from pathlib import Path
 
-from raftlog.ids import TopicPartition
+from raftlog.ids import NO_LEADER_EPOCH, TopicPartition
 from raftlog.local.up.last_start import read_last_start
 from raftlog.quorum.repair.recovered import Recovery
+from raftlog.storage.directories import set_aside_logs
 from raftlog.storage.disk.files import OsFiles
 from raftlog.storage.side_files import checkpoints, inventory
 
@@ -63,3 +64,10 @@ def test_the_last_start_of_up_with_services_and_overrides():
     found = read_last_start(SAMPLES.with_name("up-overrides-1"))
     assert (found.console_port, found.registry_port) == (8080, 8081)
     assert found.overridden == ("num.partitions",)
+
+
+def test_the_epoch_of_a_log_that_a_move_has_set_aside():
+    moved = SAMPLES.with_name("aside-moved-1")
+    assert set_aside_logs.read(OsFiles(), str(moved), now_ms=0).moved_epoch == 2
+    (earlier,) = SAMPLES.with_name("aside-1").iterdir()
+    assert set_aside_logs.read(OsFiles(), str(earlier), now_ms=0).moved_epoch == NO_LEADER_EPOCH

@@ -8,6 +8,11 @@
 
 `sink-4` has the layout of version 4, for a copy that follows the definition of its source.
 
+`open-records-1` has a table of bad records with `open_from`, in all three formats.
+
+`sink-filenode-1` has a row of `raftlog_sinks` with the table's OID and file. Only a database can
+check those, so its test is in tests/postgres/test_sink.py.
+
 `txn-count-1` has a Delta table whose commits say how many `txn` actions they have.
 """
 
@@ -65,6 +70,7 @@ STATES = {
     "sink-1": STATE,
     "sink-2": STATE._replace(layout=SECOND_LAYOUT, repaired_count=1),
     "sink-3": STATE._replace(layout=THIRD_LAYOUT, complete_ms=1_798_000_000_000),
+    "open-records-1": State(TOPIC_ID, STATE.offsets, Layout(), bad_count=2, open_from={0: 4}),
 }
 
 
@@ -78,10 +84,11 @@ def test_a_copy_finds_what_it_knows_of_its_source() -> None:
     assert json.loads(FOURTH_LAYOUT.text())["version"] == 4
 
 
-def test_a_sink_finds_its_state_in_postgresql() -> None:
-    stored = json.loads((Path(__file__).with_name("sink-3") / "postgres.json").read_bytes())
+@pytest.mark.parametrize("name", ["sink-3", "open-records-1"])
+def test_a_sink_finds_its_state_in_postgresql(name: str) -> None:
+    stored = json.loads((Path(__file__).with_name(name) / "postgres.json").read_bytes())
     store = PostgresStore(Database("postgresql://127.0.0.1:1/unused"), "orders")
-    assert store._parse_state(stored, TOPIC_ID) == STATES["sink-3"]
+    assert store._parse_state(stored, TOPIC_ID) == STATES[name]
     assert store._parse_state(stored, "an earlier topic").offsets == {0: 3}
 
 
@@ -123,7 +130,8 @@ def test_a_sink_finds_its_offsets_and_columns(name: str, tmp_path: Path) -> None
         store.load(TOPIC_ID)
         assert store.state == state
         store.load("an earlier topic")
-        assert store.state == state._replace(topic_id=None, offsets={0: 3})
+        open_from = None if state.open_from is None else {}
+        assert store.state == state._replace(topic_id=None, offsets={0: 3}, open_from=open_from)
 
 
 def test_a_sink_notices_that_a_stored_delta_commit_was_cut(tmp_path: Path) -> None:

@@ -1,6 +1,6 @@
-"""Version 1 of the history in a metadata snapshot.
+"""Version 1 of the history in a metadata snapshot, and in the record of an election.
 
-The sample never changes: later releases must read it.
+The samples never change: later releases must read them.
 """
 
 import uuid
@@ -22,3 +22,9 @@ def test_elections_and_deleted_topics():
     image, _ = apply_batch(MetadataImage(), map(r.decode, values), offset=9, epoch=1)
     assert astuple(image.partition(("orders", 0)).elections) == (2, 4, (3,))
     assert list(image.deletions) == [uuid.UUID(int=7)]
+
+
+def test_an_election_that_has_lost_nothing():
+    stored = Path(__file__).with_name("lossless-election-1") / "change.record"
+    change = r.decode(stored.read_bytes())
+    assert (change.leader, change.isr, change.is_lossless) == (3, (3,), True)

@@ -4,10 +4,14 @@ The offset of `names` has the facts of the query, and that of `orders` only the 
 """
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.admin.queries.groups import Commit
+from raftlog.ids import TopicPartition
+from raftlog.jobs.query.position import position_in
 from raftlog.testing import Cluster
 from tests.released.stored_group import WITHOUT_COMPACTION, load_group
 from tests.tables.continuous.runs import Pipeline
@@ -47,3 +51,9 @@ def test_the_offset_of_the_second_table_tells_a_loss(
     pipeline.admin.delete_records({("orders", 0): start_offset})
     printed = pipeline.run(QUERY, *OPTIONS, status=int(is_lost))
     assert ("--accept-loss" in printed) == is_lost
+
+
+def test_the_facts_of_a_captured_view_in_the_middle_of_a_step():
+    metadata = (Path(__file__).with_name("partial-view-1") / "metadata.txt").read_text().strip()
+    facts = position_in({TopicPartition("orders", 0): Commit(3, metadata, 0)}, "orders").facts
+    assert (facts.step, facts.is_partial, facts.has_meanings) == (2, True, True)
