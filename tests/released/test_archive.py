@@ -51,7 +51,7 @@ def test_the_bucket_is_restored(tmp_path: Path) -> None:
     assert findings.complete_ms
     assert not findings.losses
     assert findings.moment_ms is None
-    assert "the archive has no moment" in str(findings.notices)
+    assert "the archive has no restore point" in str(findings.notices)
     assert {"groups": 1, "users": 1, "quotas": 1, "schemas": 1}.items() <= findings.counts.items()
     with in_kit(new) as cluster:
         assert [record.value for record in cluster.records("prices", count=3)] == [b"a", b"b", b"c"]
@@ -121,7 +121,7 @@ def test_damage_to_an_earlier_moment_fails_a_check_but_not_a_restore(tmp_path: P
     run_here("restore", str(archive), "--dry-run")
     check = ("restore", str(archive), "--dry-run", "--verify")
     text, _ = run_here(*check, status=1)
-    assert iso_time(oldest_ms) in text.partition("Moments that are damaged")[2]
+    assert iso_time(oldest_ms) in text.partition("Restore points that are damaged")[2]
     report = json.loads(run_here("--json", *check, status=1)[0])
     (damaged,) = report["damaged_moments"]
     assert (damaged["moment_ms"], report["losses"]) == (oldest_ms, [])
@@ -136,6 +136,6 @@ def test_a_list_ends_with_the_moment_that_the_time_chooses() -> None:
     )
     assert [row["moment_ms"] for row in json.loads(listed)] == older
     assert (
-        "no moment before"
+        "no restore point before"
         in run_here("restore", str(MOMENTS), "--list", "--at", "2001-01-01", status=2)[1]
     )
