@@ -16,6 +16,7 @@ from functools import cache, partial
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.network.connection import RequestContext, Response, ServerConnection
 from raftlog.protocol.apis import ApiKey
+from raftlog.testing.faults.partial_fetches import PartialFetches
 from raftlog.testing.faults.requests import Handle, Request, RequestFault, without_session
 from raftlog.testing.faults.tapping import tap
 from raftlog.testing.transcripts.recording import Exchange, Recorder
@@ -40,7 +41,7 @@ class ClientRequests:
         """
         if not isinstance(protocol, ServerConnection):
             return
-        handle = protocol.dispatcher
+        handle = PartialFetches(protocol.dispatcher).handle
 
         @cache
         def connection_number() -> int:
