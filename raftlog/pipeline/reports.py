@@ -160,7 +160,8 @@ class JobStatus:
 
 def idle_since_ms(job: JobStatus) -> int:
     """Return when a job was paused or has ended, or else when it last reported."""
-    return job.run.paused_ms or job.run.ended_ms or job.reported_ms
+    # The time of the report is the broker's. The job's own clock may be ahead of that.
+    return min(job.run.paused_ms or job.run.ended_ms or job.reported_ms, job.reported_ms)
 
 
 def with_variable_names(job: JobStatus, text: str) -> str:
