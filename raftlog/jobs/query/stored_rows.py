@@ -26,7 +26,7 @@ BATCH_ROWS: Final = 16_384
 
 
 class _Inbox:
-    """Rows that DuckDB reads anew in each statement. Registering a table would cost 0.6 ms."""
+    """Rows that DuckDB reads again in each statement. Registering a table would cost 0.6 ms."""
 
     def __init__(self, schema: pa.Schema) -> None:
         self.rows = pa.Table.from_batches([], schema)
