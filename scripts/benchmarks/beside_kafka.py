@@ -11,7 +11,7 @@ import sys
 import tempfile
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -34,8 +34,8 @@ from benchmarks.cluster import (
     throughput,
 )
 from benchmarks.cold_reading import cold_reading
-from benchmarks.comparing import Comparison, Kinds
-from benchmarks.durable import NotDurable, both_flush, durable
+from benchmarks.comparing import Kinds, Workload
+from benchmarks.durable import NotDurable, both_flush, durable, with_defaults
 from benchmarks.growth import emptied_broker
 from benchmarks.reading import reading
 from benchmarks.replication import idle_partitions, replication
@@ -48,10 +48,11 @@ from benchmarks.transactions import many_ids, transactions
 from raftlog.client.errors import ClientError
 
 # Workloads run in this order, so that those with the same clusters follow each other.
-WORKLOADS: Final[dict[str, Callable[[int, Kinds], Comparison]]] = {
+WORKLOADS: Final[dict[str, Workload]] = {
     # These start their own nodes.
-    "start": start_one,
-    "nodes": three_nodes,
+    "start": with_defaults(start_one),
+    "nodes": with_defaults(three_nodes),
+    "failover": with_defaults(failover),
     "transactional-ids": many_ids,
     "aged": aged,
     "requests": small_requests,
@@ -67,13 +68,12 @@ WORKLOADS: Final[dict[str, Callable[[int, Kinds], Comparison]]] = {
     "logins": logins,
     "sharing": sharing,
     "cold-read": cold_reading,
-    # These share clusters of three nodes. The last one restarts them.
+    # These share clusters of three nodes.
     "replicated-requests": partial(small_requests, nodes=3),
     "replication": replication,
     "latency": latency,
     "moves": emptied_broker,
     "transactions": transactions,
-    "failover": failover,
 }
 
 

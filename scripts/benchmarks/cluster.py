@@ -32,7 +32,16 @@ from benchmarks.client import (
     write,
     write_to_leader,
 )
-from benchmarks.comparing import Comparison, Kinds, in_turns, joined, repeated, timed, warm
+from benchmarks.comparing import (
+    Comparison,
+    Kinds,
+    Workload,
+    in_turns,
+    joined,
+    repeated,
+    timed,
+    warm,
+)
 from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.partitions import many_partitions, more_partitions
 from benchmarks.shared import pids_of, shared_clusters, stop_shared
@@ -456,7 +465,7 @@ def one_failover(cluster: LocalCluster, topic: str, victim: int) -> tuple[float,
     return acked_s - killed_s, plain_s
 
 
-def alone(workload: Callable[[int, Kinds], Comparison]) -> Callable[[int], Iterable[Measure]]:
+def alone(workload: Workload) -> Callable[[int], Iterable[Measure]]:
     """Return a benchmark that runs a workload only on raftlog, with new nodes."""
 
     @wraps(workload)

@@ -23,6 +23,7 @@ ROUND_S: Final = 1.0  # One sample, or one round of a warm-up.
 
 Kinds: TypeAlias = Sequence[type[LocalCluster]]
 Comparison: TypeAlias = list[list[Measure]]  # The same rows for each kind of cluster.
+Workload: TypeAlias = Callable[[int, Kinds], Comparison]  # It takes the number of samples.
 T = TypeVar("T")
 
 

@@ -13,7 +13,7 @@ from clusters.local_cluster import LocalCluster, flushing
 from manual.comparison_table import INDENT
 
 from benchmarks.cluster import throughput
-from benchmarks.comparing import Comparison, Kinds, joined
+from benchmarks.comparing import Comparison, Kinds, Workload, joined
 from benchmarks.replication import busy_partitions, latencies
 from benchmarks.requests import small_requests
 from benchmarks.shared import shared_clusters
@@ -29,15 +29,24 @@ class NotDurable(LocalCluster):
     name = "raftlog --no-durable"
 
 
-def durable(runs: int, kinds: Kinds) -> Comparison:
-    """Compare the defaults on one machine: raftlog flushes, and Apache Kafka does not."""
+def with_defaults(workload: Workload) -> Workload:
+    """Return the workload with the defaults on one machine: only raftlog flushes."""
+    return lambda runs, kinds: workload(runs, _defaults_of(kinds))
+
+
+def _defaults_of(kinds: Kinds) -> Kinds:
     # Another commit may not know how to share flushes.
-    kinds = [
+    return [
         kind
         if issubclass(kind, KafkaCluster | NotDurable)
         else flushing(kind, shares=kind is LocalCluster)
         for kind in kinds
     ]
+
+
+def durable(runs: int, kinds: Kinds) -> Comparison:
+    """Compare writes and commits with the defaults on one machine."""
+    kinds = _defaults_of(kinds)
     one_node = throughput(runs, kinds)
     requests = small_requests(runs, kinds, nodes=3, shapes=(*ONE_IN_FLIGHT, (100, 5)))
     with shared_clusters(kinds, nodes=3) as clusters:
