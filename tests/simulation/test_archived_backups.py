@@ -645,6 +645,24 @@ async def test_the_status_counts_an_outage_also_on_a_new_leader(
     )
 
 
+@pytest.mark.parametrize("fault", [StoreFault.HANGS, StoreFault.DOWN])
+@on_stage()
+async def test_a_quiet_time_does_not_count_as_waiting_while_a_head_is_written(
+    scene: Scene, fault: StoreFault
+) -> None:
+    await scene.create(**PLAIN)
+    await scene.write(1)
+    await until_backed_up(scene)
+    await asyncio.sleep(20)
+    scene.store.set_fault(fault, only=lambda method, key: method == "put" and key.endswith(HEAD))
+    await scene.write(1)
+    await asyncio.sleep(5)
+    assert scene.store.faults[fault]
+    assert 5000 <= status(scene).unarchived_ms < 6000
+    scene.store.set_fault(None)
+    await scene.until(lambda: not status(scene).unarchived_ms)
+
+
 @on_stage()
 async def test_backups_and_the_status_work_while_the_catalog_cannot_be_read(scene: Scene) -> None:
     await scene.create(**PLAIN)

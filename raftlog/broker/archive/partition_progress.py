@@ -182,7 +182,9 @@ class PartitionProgress:
         """Note the high watermark at this time, to know later how long its records have waited."""
         now_ms = self._archive.clock.wall_ms()
         if self.is_current:
-            self.committed.note(self.leading.high_watermark, now_ms=now_ms)
+            self.committed.note(
+                self.leading.high_watermark, archived_end=self.archived_end(), now_ms=now_ms
+            )
         if self.is_sure:
             self._sure_ms = now_ms
 

@@ -192,14 +192,18 @@ class TieredReplicaState:
 
         Followers do this, too, because they may become the leader.
         """
-        self.committed.note(self.partition.high_watermark, now_ms=now_ms)
-        self.stable.note(self.partition.last_stable_offset, now_ms=now_ms)
+        self.committed.note(
+            self.partition.high_watermark, archived_end=self.copied_end, now_ms=now_ms
+        )
+        self.stable.note(
+            self.partition.last_stable_offset, archived_end=self.copied_end, now_ms=now_ms
+        )
 
     def note_in_sync(self, *, now_ms: int) -> None:
         """Note that this replica is in the ISR at this wall time."""
-        self.in_sync.note(self.partition.log.log_end_offset, now_ms=now_ms)
-        # This drops the marks that are no longer needed, so that the others stay dense.
-        self.in_sync.since_ms(self.copied_end)
+        self.in_sync.note(
+            self.partition.log.log_end_offset, archived_end=self.copied_end, now_ms=now_ms
+        )
 
     def unarchived_ms(self, now_ms: int) -> int:
         """Return for how long committed records have been waiting for the archive, at most.

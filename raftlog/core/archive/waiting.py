@@ -10,9 +10,7 @@ from typing import Final
 from raftlog.ids import Offset
 
 MARKS_MAX: Final = 32  # Beyond that, every second one is dropped, and the answers are less exact.
-# The positions of the fields in a mark.
-_OFFSET: Final = 0
-_TIME_MS: Final = 1
+_OFFSET: Final = 0  # Its position in a mark.
 
 
 class Waiting:
@@ -25,8 +23,11 @@ class Waiting:
         self._since_ms = since_ms
         self._marks: list[tuple[Offset, int]] = []
 
-    def note(self, end_offset: Offset, *, now_ms: int) -> None:
+    def note(self, end_offset: Offset, *, archived_end: Offset, now_ms: int) -> None:
+        """Add a mark, and drop those that the archive has passed, so that the others stay dense."""
         marks = self._marks
+        while len(marks) > 1 and marks[1][_OFFSET] <= archived_end:
+            del marks[0]
         while marks and marks[-1][_OFFSET] >= end_offset:
             marks.pop()
         if len(marks) == MARKS_MAX:
@@ -43,14 +44,11 @@ class Waiting:
             return 0.0
         return 1000 * (last_offset - first_offset) / (last_ms - first_ms)
 
-    def since_ms(self, archived_end: Offset) -> int | None:
-        """Return the last known time at which the log had no record from `archived_end` on.
-
-        `archived_end` should not move back.
-        """
-        marks = self._marks
-        while len(marks) > 1 and marks[1][_OFFSET] <= archived_end:
-            del marks[0]
-        if marks and marks[0][_OFFSET] <= archived_end:
-            return marks[0][_TIME_MS]
-        return self._since_ms
+    def since_ms(self, offset: Offset) -> int | None:
+        """Return the last known time at which the log had no record from `offset` on."""
+        since_ms = self._since_ms
+        for end_offset, time_ms in self._marks:
+            if end_offset > offset:
+                break
+            since_ms = time_ms
+        return since_ms

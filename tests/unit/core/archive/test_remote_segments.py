@@ -215,7 +215,7 @@ def test_records_never_seem_to_have_waited_less_than_they_have(seed: int) -> Non
     archived = 0
     for now_ms in range(1, 300):
         ends.append(ends[-1] + rng.randrange(3))
-        waiting.note(ends[-1], now_ms=now_ms)
+        waiting.note(ends[-1], archived_end=archived, now_ms=now_ms)
         archived = rng.randint(archived, ends[-1]) if rng.random() < 0.02 else archived
         assert waiting.since_ms(archived) <= max(
             time_ms for time_ms, end in enumerate(ends) if end <= archived
