@@ -39,14 +39,14 @@ HINT_FILES: Final = (missing.FILE, CLOCK_FILE, SCRUB_FILE)
 class DiskFault:
     """Makes `operation` ("write" or "sync") fail with `reason`.
 
-    `paths` has the files on which it has failed, other than HINT_FILES. `ended` is True once the
-    node has stopped because of it.
+    `paths` has the files on which it has failed, other than HINT_FILES. `process` is the start
+    task of the process that met it first.
     """
 
     operation: str
     reason: str
     paths: list[str] = dataclasses.field(default_factory=list)
-    ended: bool = False
+    process: asyncio.Task[None] | None = None
 
     @property
     def struck(self) -> bool:
@@ -249,6 +249,10 @@ class FragileCluster(SimulatedCluster):
             if (partition := self.newest.partition(name)) is not None
         )
 
+    def outlives(self, disk: DiskFault) -> bool:
+        """True if the process that met the fault still runs. Its successor need not stop."""
+        return disk.process in self._starting.values()
+
     def continues_without(self, node_id: int, paths: list[str]) -> bool:
         """True if the node has taken the disks of all these files offline, and may run without.
 
@@ -308,7 +312,6 @@ class FragileCluster(SimulatedCluster):
                 f"{reason!r}"
             )
         await self._exit(node_id, node, is_started=is_started)
-        disk.ended = True
 
     async def _exit(self, node_id: int, node: Node, *, is_started: bool) -> None:
         """End the process of a node that has failed."""
@@ -361,9 +364,7 @@ class FragileCluster(SimulatedCluster):
         await self._has_new_image.wait()
 
     def _crash(self, node_id: int, *, lost: Callable[[str], bool] | None) -> Node | None:
-        disk = self.disk_faults.pop(node_id, None)
-        if isinstance(disk, DiskFault):
-            disk.ended = True  # Nobody must wait for the next process to stop.
+        self.disk_faults.pop(node_id, None)
         node = self._cut_off(node_id, silently=lost is of_all)
         if lost is not None:
             self.disks[node_id].crash(
@@ -395,6 +396,7 @@ class FragileCluster(SimulatedCluster):
         elif disk is not None and operation == disk.operation:
             if not path.removesuffix(".tmp").endswith(HINT_FILES):
                 disk.paths.append(path)
+                disk.process = disk.process or self._starting.get(node_id)
             raise StorageError(f"can't {operation} {path}: {disk.reason}")
         if node_id in self.failed_directories and path.startswith(
             self.failed_directories[node_id] + "/"

@@ -332,7 +332,7 @@ class Nemesis(nemesis.Nemesis):
         self._cluster.disk_faults.pop(node_id, None)
         try:
             async with asyncio.timeout(STOPS_S_MAX):
-                while disk.struck and not disk.ended and node_id in self._cluster.running:
+                while self._cluster.outlives(disk):
                     if self._cluster.continues_without(node_id, disk.paths):
                         await self._cluster.kill(node_id)
                         break
