@@ -167,10 +167,13 @@ def query_changes(world: LiveWorld) -> None:
     # The sink may look for the new topic before the query has created it.
     retrying = Cause("jobs", f"job {LAKE} is retrying")
     world.health.set_causes(PAGES_STOPPED, retrying, _differs(PAGES), _differs(LAKE))
+    old_target = world.pages.target
     world.pages = Figure(NEW_PAGES_QUERY, "pages-and-devices", lacks=world.clicks.deleted())
     with world.clicks.flowing():
         world.reload_jobs()
     world.wait_for_results()
+    # Until then, the doctor watches for clicks that are deleted before the old target has them.
+    world.cluster.run(f"raftlog groups delete sql-{old_target} --yes")
     # The new query has read the bad clicks of an earlier event, too.
     if any(record.value() in BAD_VALUES for record in world.topics.records(TOPIC)):
         _give_up_set_aside(world, PAGES, world.pages, explaining="lacks")
