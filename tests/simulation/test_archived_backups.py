@@ -663,6 +663,26 @@ async def test_a_quiet_time_does_not_count_as_waiting_while_a_head_is_written(
     await scene.until(lambda: not status(scene).unarchived_ms)
 
 
+@on_stage(3)
+async def test_a_new_leader_of_a_quiet_partition_has_time_for_its_upload(scene: Scene) -> None:
+    await scene.create(1, 2, **PLAIN)
+    await scene.write(1)
+    await until_backed_up(scene)
+    await asyncio.sleep(20)
+    scene.store.set_fault(
+        StoreFault.HANGS, only=lambda method, key: method == "put" and key.endswith(HEAD)
+    )
+    await scene.write(1)
+    await scene.move_to(2, 1)
+    await scene.until(lambda: scene.store.faults[StoreFault.HANGS])
+    assert not status(scene).is_age_known
+    assert status(scene).unarchived_ms <= 1000 * INTERVAL_S
+    await asyncio.sleep(INTERVAL_S)
+    assert status(scene).unarchived_ms > 1000 * INTERVAL_S
+    scene.store.set_fault(None)
+    await scene.until(lambda: not status(scene).unarchived_ms)
+
+
 @on_stage()
 async def test_backups_and_the_status_work_while_the_catalog_cannot_be_read(scene: Scene) -> None:
     await scene.create(**PLAIN)

@@ -217,7 +217,13 @@ class PartitionProgress:
             self.complete_ms(end_offset),
             (tiered_state and tiered_state.in_sync.since_ms(end_offset)) or 0,
         )
-        return max(1, self._archive.clock.wall_ms() - since_ms) if since_ms else None
+        now_ms = self._archive.clock.wall_ms()
+        # A new leader knows only the time of the last backup, but the partition may have been
+        # quiet since then. So that time counts only once its own upload is late, too.
+        late_ms = now_ms - self._archive.settings.archive_interval_ms
+        if tiered_state is None and since_ms < late_ms <= self._assumed_ms:
+            return None
+        return max(1, now_ms - since_ms) if since_ms else None
 
     def unarchived_ms(self) -> int:
         """Return `unarchived_ms_max`, or an estimate if that is unknown."""
