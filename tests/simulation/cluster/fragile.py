@@ -39,8 +39,8 @@ HINT_FILES: Final = (missing.FILE, CLOCK_FILE, SCRUB_FILE)
 class DiskFault:
     """Makes `operation` ("write" or "sync") fail with `reason`.
 
-    `paths` has the files on which it has failed, other than HINT_FILES. `process` is the start
-    task of the process that met it first.
+    `process` is the start task of the last process that met it. `paths` has the files on which it
+    has failed in that process, other than HINT_FILES.
     """
 
     operation: str
@@ -51,6 +51,12 @@ class DiskFault:
     @property
     def struck(self) -> bool:
         return bool(self.paths)
+
+    def strike(self, process: asyncio.Task[None] | None, path: str) -> None:
+        if process is not self.process:
+            self.process = process
+            self.paths.clear()
+        self.paths.append(path)
 
 
 @dataclass(slots=True)
@@ -395,8 +401,7 @@ class FragileCluster(SimulatedCluster):
             self._count_down(node_id, disk, operation, path)
         elif disk is not None and operation == disk.operation:
             if not path.removesuffix(".tmp").endswith(HINT_FILES):
-                disk.paths.append(path)
-                disk.process = disk.process or self._starting.get(node_id)
+                disk.strike(self._starting.get(node_id), path)
             raise StorageError(f"can't {operation} {path}: {disk.reason}")
         if node_id in self.failed_directories and path.startswith(
             self.failed_directories[node_id] + "/"
