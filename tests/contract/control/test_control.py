@@ -28,7 +28,8 @@ Opener: TypeAlias = Callable[..., Pipeline]
 
 RELEASE_WITHOUT_REQUESTS: Final = "cb729b94"  # 0.5.0
 KINDS: Final = ("filter", "delta_append", "mirror_same", "capture")
-VARIANTS: Final = tuple(row for row in READERS if row not in (*KINDS, "group", "queue", "ordered"))
+APPLICATIONS: Final = ("group", "queue", "later", "ordered")  # These readers are not jobs.
+VARIANTS: Final = tuple(row for row in READERS if row not in KINDS + APPLICATIONS)
 CHEAPEST: Final = ("mirror_same",)
 
 REMEDIES: Final = (events.pause, events.restart, events.reload)
