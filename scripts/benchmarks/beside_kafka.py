@@ -52,7 +52,6 @@ WORKLOADS: Final[dict[str, Workload]] = {
     # These start their own nodes.
     "start": with_defaults(start_one),
     "nodes": with_defaults(three_nodes),
-    "failover": with_defaults(failover),
     "transactional-ids": many_ids,
     "aged": aged,
     "requests": small_requests,
@@ -74,6 +73,8 @@ WORKLOADS: Final[dict[str, Workload]] = {
     "latency": latency,
     "moves": emptied_broker,
     "transactions": transactions,
+    # This one replaces them with clusters that have the defaults.
+    "failover": with_defaults(failover),
 }
 
 
