@@ -217,6 +217,8 @@ class LogMachine(RuleBasedStateMachine):
             log_start_offset=self.start,
             clean_shutdown=clean_shutdown,
         )
+        # As a broker does. Until then, a log that begins after its stored start may be tiered.
+        self.log.reconfigure(self.config)
 
     @contextlib.contextmanager
     def _no_recovery(self) -> Iterator[None]:
