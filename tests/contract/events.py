@@ -122,8 +122,11 @@ def first_copy(world: World) -> None:
 
     def overtake(reader: Reader) -> None:
         delay = partial(world.site.cluster.delay, seconds=WAIT_S)
-        is_queue = isinstance(reader, Queue)
-        with delay("ShareFetch") if is_queue else delay("Fetch", topic=reader.topic) as held:
+        if isinstance(reader, Queue):
+            held = delay("ShareFetch", group=reader.name)
+        else:
+            held = delay("Fetch", topic=reader.topic)
+        with held:
             reader.start()
             eventually(lambda: held.hits, "the first fetch")
             world.site.admin.delete_records(reader.topic, before_offset=10)
