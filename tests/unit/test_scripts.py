@@ -33,8 +33,9 @@ def test_a_failed_stage_fails_the_run_and_later_stages_still_run(tmp_path):
 
 def test_the_release_check_repeats_only_what_has_failed_or_changed(tmp_path):
     files = {
-        ".gitignore": "build",
-        "scripts/environment.sh": "prepare_environment() { :; }; new_seed() { echo $$; }",
+        ".gitignore": "build\n__pycache__",
+        "scripts/environment.sh": "prepare_environment() { :; }; new_seed() { echo $$; }\n"
+        f"find_python() {{ echo '{sys.executable}'; }}",
         "scripts/checks/stages.sh": 'source "$SCRIPTS/checks/stages.sh"\n'
         "install_system_packages() { :; }; download_programs() { :; }",
         "scripts/part": 'echo "$@" >>build/calls\n'
@@ -47,7 +48,8 @@ def test_the_release_check_repeats_only_what_has_failed_or_changed(tmp_path):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text + "\n")
         (tmp_path / name).chmod(0o755)
-    shutil.copy(SCRIPTS / "release-check", tmp_path / "scripts")
+    for name in ("release-check", "checks/inputs.py", "checks/results.py"):
+        shutil.copy(SCRIPTS / name, tmp_path / "scripts" / name)
 
     def check_after(command, texts=""):
         done = bash(f"{command}; : >build/calls; scripts/release-check {texts}", tmp_path)
@@ -70,6 +72,8 @@ def test_the_release_check_repeats_only_what_has_failed_or_changed(tmp_path):
     assert check_after("touch README.md raftlog/docs/index.md") == (0, [])
     assert check_after("touch raftlog/docs/messaging/testing.md") == (0, ["kit"])
     assert check_after("touch raftlog/jobs/sink.py") == (0, ["seeds", "year", "wine", "kit"])
+    assert check_after("touch tests/test_new.py") == (0, ["seeds", "year", "wine", "kit"])
+    assert check_after("touch tests/conftest.py") == (0, everything)
     assert check_after("echo changed >fix.py") == (0, everything)
 
 
