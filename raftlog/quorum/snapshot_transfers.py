@@ -177,7 +177,7 @@ class SnapshotTransfers:
         writer = self._received
         if writer is None or writer.snapshot != snapshot or message["position"] == 0:
             self._drop_received()
-            writer = self._received = self._store.begin(snapshot)
+            writer = self._received = self._store.begin(snapshot, is_received=True)
         if message["position"] == writer.position:
             writer.write(message["data"])
         if writer.position < message["total_bytes"]:

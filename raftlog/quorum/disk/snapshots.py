@@ -225,9 +225,9 @@ class SnapshotStore:
         self._latest = Snapshot(ids[-1], content.raft_index)
         return content
 
-    def begin(self, snapshot: Snapshot) -> SnapshotWriter:
+    def begin(self, snapshot: Snapshot, *, is_received: bool = False) -> SnapshotWriter:
         """Begin a new snapshot. It exists when the writer is finished."""
-        return SnapshotWriter(self._files, self._directory, snapshot)
+        return SnapshotWriter(self._files, self._directory, snapshot, is_received=is_received)
 
     def adopt(self, snapshot: Snapshot, *, in_use: Collection[SnapshotId] = ()) -> None:
         """Use a finished snapshot as the latest one, and delete old and damaged ones.
@@ -309,11 +309,15 @@ class SnapshotWriter:
     The file gets its final name when it is complete.
     """
 
-    def __init__(self, files: Files, directory: str, snapshot: Snapshot) -> None:
+    def __init__(
+        self, files: Files, directory: str, snapshot: Snapshot, *, is_received: bool = False
+    ) -> None:
         self._files = files
         self._directory = directory
         self.snapshot = snapshot
-        self._part = f"{directory}/{snapshot.id}{PART_SUFFIX}"
+        # A voter that catches up during a transfer may write its own snapshot with the same id.
+        stem = f"{snapshot.id}-received" if is_received else str(snapshot.id)
+        self._part = f"{directory}/{stem}{PART_SUFFIX}"
         files.remove(self._part)
         self._file = files.open(self._part, create=True)
         self._is_closed = False

@@ -56,6 +56,10 @@ def test_a_leader_that_is_replaced_while_it_sends_a_snapshot(first: int) -> None
         run_replaced_leader(seed)
 
 
+def test_a_voter_writes_the_snapshot_that_it_is_receiving() -> None:
+    run_growing_and_shrinking(60560)
+
+
 @pytest.mark.parametrize("first", FIRST_SEEDS)
 def test_voters_change_under_faults(first: int) -> None:
     changed = sum(run_changing_voters(seed).changed for seed in range(first, first + RUNS))

@@ -76,6 +76,7 @@ def test_the_latest_snapshot_is_found_and_others_are_deleted() -> None:
     for end_offset in (5, 9, 30):
         write(store, Snapshot(SnapshotId(end_offset, 3), end_offset), [b"%d" % end_offset])
     store.begin(Snapshot(SnapshotId(99, 3), 99)).write(b"half")
+    store.begin(Snapshot(SnapshotId(99, 3), 99), is_received=True).write(b"half")
     again = SnapshotStore(files, DIRECTORY)
     assert again.open().records == [b"30"]
     assert again.latest == Snapshot(SnapshotId(30, 3), 30)
@@ -114,3 +115,17 @@ def test_bootstrap_checkpoint() -> None:
     assert read_bootstrap_checkpoint(files, DIRECTORY) == []
     write_bootstrap_checkpoint(files, DIRECTORY, [b"one", b"two"])
     assert read_bootstrap_checkpoint(files, DIRECTORY) == [b"one", b"two"]
+
+
+def test_an_abandoned_transfer_leaves_the_own_snapshot_with_the_same_id() -> None:
+    files = MemoryFiles()
+    store = SnapshotStore(files, DIRECTORY)
+    snapshot = Snapshot(SnapshotId(12, 3), 7)
+    received = store.begin(snapshot, is_received=True)
+    own = store.begin(snapshot)
+    own.write(b"own")
+    received.write(b"the leader's")
+
+    received.abandon()
+    own.finish()
+    assert files.read(store.path_of(snapshot.id)) == b"own"
