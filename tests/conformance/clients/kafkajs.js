@@ -24,6 +24,25 @@ async function administer (work) {
   }
 }
 
+async function retrying (work) {
+  while (true) {
+    try {
+      return await work()
+    } catch (error) {
+      await sleep(100)
+    }
+  }
+}
+
+// Return a producer that has ended the open transaction of an earlier one.
+async function transactional (transactionalId) {
+  const producer = kafka.producer({ transactionalId, idempotent: true, maxInFlightRequests: 1 })
+  await producer.connect()
+  const empty = await producer.transaction()
+  await empty.abort()
+  return producer
+}
+
 function asRecord (partition, message) {
   const headers = []
   for (const [name, values] of Object.entries(message.headers || {})) {
@@ -139,9 +158,8 @@ const verbs = {
   }),
 
   copy: async ({ source, target, count, group, transactional_id: transactionalId, size, aborts, pause_ms: pauseMs }) => {
-    const producer = kafka.producer({ transactionalId, idempotent: true, maxInFlightRequests: 1 })
+    let producer = await transactional(transactionalId)
     const consumer = kafka.consumer({ groupId: group, maxWaitTimeInMs: 100 })
-    await producer.connect()
     await consumer.connect()
     await consumer.subscribe({ topic: source, fromBeginning: true })
     let copied = 0
@@ -150,14 +168,20 @@ const verbs = {
       for (let first = 0; first < messages.length; first += size) {
         const some = messages.slice(first, first + size)
         const end = String(Number(some.at(-1).offset) + 1)
-        const transaction = await producer.transaction()
+        let isCommitted = !aborts || attempts++ % 2 === 1
         try {
+          const transaction = await producer.transaction()
           await transaction.send({ topic: target, messages: some.map(({ key, value }) => ({ key, value, partition })) })
           await transaction.sendOffsets({ consumerGroupId: group, topics: [{ topic: source, partitions: [{ partition, offset: end }] }] })
-          if (aborts && attempts++ % 2 === 0) throw new Error('to be aborted')
-          await transaction.commit()
+          await (isCommitted ? transaction.commit() : transaction.abort())
         } catch (error) {
-          await transaction.abort()
+          // kafkajs does not retry a commit or an abort, and the producer is unusable afterwards.
+          await producer.disconnect()
+          producer = await retrying(() => transactional(transactionalId))
+          const [{ partitions }] = await retrying(() => administer(admin => admin.fetchOffsets({ groupId: group, topics: [source] })))
+          isCommitted = partitions.some(each => each.partition === partition && each.offset === end)
+        }
+        if (!isCommitted) {
           consumer.seek({ topic: source, partition, offset: some[0].offset })
           return
         }
