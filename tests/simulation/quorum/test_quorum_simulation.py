@@ -16,6 +16,8 @@ from damaged_voters import run_damaged_snapshot, run_damaged_voters
 from histories import run_history, run_replaced_leader, run_slow_link
 from mutants import hunt
 
+from raftlog.quorum.disk.snapshots import SnapshotStore
+
 RUNS = 10  # Per test.
 FIRST_SEEDS = [0, pytest.param(RUNS, marks=pytest.mark.soak)]
 
@@ -56,8 +58,17 @@ def test_a_leader_that_is_replaced_while_it_sends_a_snapshot(first: int) -> None
         run_replaced_leader(seed)
 
 
-def test_a_voter_writes_the_snapshot_that_it_is_receiving() -> None:
+def test_a_voter_writes_the_snapshot_that_it_is_receiving(monkeypatch) -> None:
+    begun = {False: set(), True: set()}
+    begin = SnapshotStore.begin
+
+    def noted(store, snapshot, *, is_received=False):
+        begun[is_received].add((store, snapshot.id))
+        return begin(store, snapshot, is_received=is_received)
+
+    monkeypatch.setattr(SnapshotStore, "begin", noted)
     run_growing_and_shrinking(60560)
+    assert begun[False] & begun[True], "this seed no longer reaches the case"
 
 
 @pytest.mark.parametrize("first", FIRST_SEEDS)
