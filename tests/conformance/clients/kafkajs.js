@@ -29,7 +29,8 @@ async function retrying (work) {
     try {
       return await work()
     } catch (error) {
-      await sleep(100)
+      console.error(`trying again after: ${error}`)
+      await sleep(500)
     }
   }
 }
@@ -38,8 +39,13 @@ async function retrying (work) {
 async function transactional (transactionalId) {
   const producer = kafka.producer({ transactionalId, idempotent: true, maxInFlightRequests: 1 })
   await producer.connect()
-  const empty = await producer.transaction()
-  await empty.abort()
+  try {
+    const empty = await producer.transaction()
+    await empty.abort()
+  } catch (error) {
+    await producer.disconnect()
+    throw error
+  }
   return producer
 }
 
@@ -175,6 +181,8 @@ const verbs = {
           await transaction.sendOffsets({ consumerGroupId: group, topics: [{ topic: source, partitions: [{ partition, offset: end }] }] })
           await (isCommitted ? transaction.commit() : transaction.abort())
         } catch (error) {
+          console.error(`the transaction has failed: ${error}`)
+          if (aborts) throw error // That test has no faults, so each commit and abort must succeed.
           // kafkajs does not retry a commit or an abort, and the producer is unusable afterwards.
           await producer.disconnect()
           producer = await retrying(() => transactional(transactionalId))
