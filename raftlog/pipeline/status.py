@@ -33,6 +33,7 @@ from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.topics import partition_count_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
+from raftlog.codes import Code
 from raftlog.errors import RaftlogError
 from raftlog.ids import JOB_TOPIC_PREFIX, TopicPartition
 from raftlog.protocol.batches import Compression, Record, iterate_batches
@@ -130,7 +131,10 @@ class StatusWriter:
 
 
 def read_statuses(brokers: Brokers, names: Sequence[str]) -> list[JobStatus]:
-    """Do what `read_status` does for many jobs, with one fetch for all that are readable."""
+    """Do what `read_status` does for many jobs, with one fetch for all that are readable.
+
+    A job that was removed after the caller listed it is left out.
+    """
     keys = {TopicPartition(job_topic(name), 0): name for name in names}
     found = {}
     with suppress(ClientError, RaftlogError):
@@ -141,7 +145,19 @@ def read_statuses(brokers: Brokers, names: Sequence[str]) -> list[JobStatus]:
             status = _last_in(keys[key], records_in(iterate_batches(data)))
             if status is not None and status.run.instance is None:
                 found[status.name] = _as_of_now(brokers, status)
-    return [found.get(name) or read_status(brokers, name) for name in names]
+    statuses = [found.get(name) or read_status(brokers, name) for name in names]
+    unreported = [job_topic(job.name) for job in statuses if not job.reported_ms]
+    removed = _missing_topics(brokers, unreported) if unreported else set()
+    return [job for job in statuses if job_topic(job.name) not in removed]
+
+
+def _missing_topics(brokers: Brokers, names: list[str]) -> set[str]:
+    """Return the topics of which the cluster says that they do not exist."""
+    try:
+        topics = brokers.metadata(names).topics
+    except ClientError:
+        return set()
+    return {each.name for each in topics if each.error_code == Code.UNKNOWN_TOPIC_OR_PARTITION}
 
 
 def read_status(brokers: Brokers, name: str) -> JobStatus:

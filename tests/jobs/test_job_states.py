@@ -180,3 +180,18 @@ def test_a_wait_for_the_first_topic_leaves_no_last_error() -> None:
         health.note_failure(Problem(Cause.ERROR, detail="no topic"), now_s=1)
         health.note_report(WorkReport(lag_records=0, links=(Link("a", "b"),)), now_s=2)
         assert health.state(now_s=2) == ("running", expected)
+
+
+def test_a_job_that_is_removed_during_a_diagnosis_is_not_dead(raftlog_cluster: Cluster) -> None:
+    def read_after_removal(brokers, names):
+        admin.delete_topics("_jobs.removed")
+        return status.read_statuses(brokers, names)
+
+    for name in ("removed", "silent"):
+        raftlog_cluster.create_topic(status.job_topic(name), partitions=1)
+    with (
+        Admin(raftlog_cluster.bootstrap_servers) as admin,
+        mock.patch("raftlog.pipeline.owners.read_statuses", read_after_removal),
+    ):
+        (skipped,) = admin.diagnose().skipped
+    assert skipped.reason.startswith("job silent: it has not reported yet")
