@@ -57,6 +57,10 @@ def test_a_consumer_group_and_a_share_group_skip_no_record(tmp_path: Path) -> No
         cluster.create_topic("jobs", config={"remote.storage.enable": "true"})
         admin.alter_configs("group", "workers", configs={"share.auto.offset.reset": "earliest"})
         send(servers, "jobs", [b"kept"])
+        # The open transaction below would hold back even the first moment.
+        eventually(
+            lambda: restore(archive, "--dry-run")["moment_ms"], "a moment", ignoring=AssertionError
+        )
         # The archive ends here.
         stuck = send(
             servers,
