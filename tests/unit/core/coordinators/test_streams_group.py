@@ -6,7 +6,6 @@ import dataclasses
 import pathlib
 import random
 import sys
-from itertools import permutations
 from typing import Any
 
 import pytest
@@ -396,11 +395,9 @@ def test_standbys_even_out_the_load_while_members_come_and_go(seed: int) -> None
             }
             targets = at_once(assign_sticky(known, wanted))
         assert targets == former, "the second assignment changes nothing"
-        for giver, taker in permutations(targets.values(), 2):
-            assert len(giver.active) - len(taker.active) <= 1
-            # No standby moves by way of a third member, because each move copies its state.
-            can_give = bool(giver.standby - taker.all)
-            assert len(giver.all) - len(taker.all) <= (1 if can_give else 2)
+        for kind in ("active", "all"):
+            loads = [len(getattr(target, kind)) for target in targets.values()]
+            assert max(loads) - min(loads) <= 1
         assert sum(len(target.standby) for target in targets.values()) == sum(
             wanted.counts.values()
         ) * min(standby_count, len(targets) - 1)
