@@ -226,7 +226,10 @@ class SnapshotStore:
         return content
 
     def begin(self, snapshot: Snapshot, *, is_received: bool = False) -> SnapshotWriter:
-        """Begin a new snapshot. It exists when the writer is finished."""
+        """Begin a new snapshot. It exists when the writer is finished.
+
+        `is_received` is True if the snapshot comes from the leader.
+        """
         return SnapshotWriter(self._files, self._directory, snapshot, is_received=is_received)
 
     def adopt(self, snapshot: Snapshot, *, in_use: Collection[SnapshotId] = ()) -> None:
