@@ -374,7 +374,10 @@ def test_an_application_moves_between_the_protocols_while_it_is_stopped():
     )
 
 
-@pytest.mark.parametrize("seed", seeds(500, short=20, long=100))
+NEEDS_INTERMEDIARY = pytest.param(60347, id="no direct move helps")
+
+
+@pytest.mark.parametrize("seed", [*seeds(500, short=20, long=100), NEEDS_INTERMEDIARY])
 def test_standbys_even_out_the_load_while_members_come_and_go(seed: int) -> None:
     rng = random.Random(seed)
     standby_count = rng.randint(1, 2)

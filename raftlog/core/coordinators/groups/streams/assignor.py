@@ -21,6 +21,7 @@ PAIRS_PER_STEP: Final = 10  # Pairs of members. The first may give a standby to 
 # The most members that are asked for a standby on behalf of one member. If a few instances have
 # hundreds of threads, it may be that none of them has a suitable one.
 GIVERS_MAX: Final = 20
+INTERMEDIARIES_MAX: Final = 20  # The most members that are asked to pass a standby on.
 
 
 class AssignedMember(NamedTuple):
@@ -125,17 +126,42 @@ class _Member:
         (self.active if active else self.standby).append(task)
         self.process.tasks.add(task)
 
-    def give_standby(self, taker: _Member) -> bool:
-        """Move one standby to `taker`, if its instance can take any. Return True if one moved.
-
-        The standby that was assigned last moves first.
-        """
+    def standby_index_for(self, taker: _Member) -> int | None:
+        """Return the index of the last standby that the instance of `taker` can take, if any."""
         for index in range(len(self.standby) - 1, -1, -1):
-            task = self.standby[index]
-            if self.process is taker.process or task not in taker.process.tasks:
-                del self.standby[index]
-                self.process.tasks.discard(task)
-                taker.take(task, active=False)
+            if self.process is taker.process or self.standby[index] not in taker.process.tasks:
+                return index
+        return None
+
+    def give_standby(self, taker: _Member) -> bool:
+        """Move one standby to `taker`, if its instance can take any. Return True if one moved."""
+        index = self.standby_index_for(taker)
+        if index is None:
+            return False
+        task = self.standby.pop(index)
+        self.process.tasks.discard(task)
+        taker.take(task, active=False)
+        return True
+
+    def shift_load(
+        self, taker: _Member, intermediaries: Iterable[_Member]
+    ) -> Generator[None, None, bool]:
+        """Give a standby to `taker`, or else to an intermediary, which passes on one of its own.
+
+        Return False if nothing moved.
+        """
+        if not self.standby:
+            return False
+        if self.give_standby(taker):
+            return True
+        for intermediary in intermediaries:
+            if intermediary.process is taker.process:
+                continue
+            yield
+            if intermediary.standby_index_for(taker) is not None and self.give_standby(
+                intermediary
+            ):
+                intermediary.give_standby(taker)
                 return True
         return False
 
@@ -212,7 +238,9 @@ class _Assignment:
                     assigned_count += 1
             missing += [task] * (count - assigned_count)
         yield from self._spread(missing, active=False)
-        yield from self._level()
+        # Direct moves come first, because only one member has to restore state for each.
+        yield from self._level(intermediaries=[])
+        yield from self._level(intermediaries=self.members[:INTERMEDIARIES_MAX])
 
     def _with_state(self, task: Task) -> list[_Member]:
         """Return the members with some of a task's state: standbys first, then by their offset."""
@@ -263,11 +291,11 @@ class _Assignment:
             for rank in skipped:
                 heappush(ranks, rank)
 
-    def _level(self) -> Generator[None, None, None]:
+    def _level(self, intermediaries: list[_Member]) -> Generator[None, None, None]:
         """Move standbys to members that have at least two tasks fewer.
 
         Such members exist if the last standbys could not go to them, because their instances
-        already had those tasks.
+        already had those tasks. `intermediaries` are tried where no direct move is possible.
         """
         low = [(member.load, member.member_id, member) for member in self.members]
         high = [(-load, member_id, member) for load, member_id, member in low]
@@ -289,7 +317,8 @@ class _Assignment:
                 known = heappop(high)
                 if -negated_load != giver.load:
                     continue  # The entry is outdated: the giver's load has changed.
-                if (giver, taker.process) not in unsuitable and giver.give_standby(taker):
+                may_suit = (giver, taker.process) not in unsuitable
+                if may_suit and (yield from giver.shift_load(taker, intermediaries)):
                     heappush(high, (-giver.load, giver.member_id, giver))
                     for member in (giver, taker):
                         heappush(low, (member.load, member.member_id, member))
