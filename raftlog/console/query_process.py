@@ -23,7 +23,8 @@ from raftlog.records.text.csv_output import cell
 from raftlog.system.processes import lower_own_priority
 from raftlog.system.signals import listen_for_stop
 from raftlog.tables.client import TableClient
-from raftlog.tables.rows import is_one_of, texts_of
+from raftlog.tables.formats.types import is_one_of
+from raftlog.tables.rows import texts_of
 from raftlog.tables.sql.engine import OutOfMemory, query
 from raftlog.text.display import size_text
 

@@ -21,8 +21,7 @@ from raftlog.registry.formats.avro_types import AvroField, AvroType
 from raftlog.text import exact_json
 
 from .decoding import kind_of
-from .formats.types import Type
-from .rows import LISTS, is_one_of
+from .formats.types import LISTS, Type, is_one_of
 
 Place: TypeAlias = tuple[str | int, ...]  # The names and indexes that lead to a field.
 # The arguments are the place of a field, and the object that has the field.

@@ -24,6 +24,7 @@ from .cursor import Cursor, as_text
 from .duckdb_times import YEARS_MAX, has_times, rows_beyond_sql
 from .formats.json_values import FastObjects, json_shape
 from .formats.misfits import explained
+from .formats.nested_casts import cast_array
 from .formats.places import Places, simple_types, with_simple_types
 from .formats.shapes import (
     NO_SKIPS,
@@ -151,7 +152,7 @@ class Decoder:
             found = found.take(pa.array(places, mask=places < 0))
 
         columns = [
-            column.cast(field.type)
+            cast_array(column, field.type)
             for column, field in zip(found.flatten(), self.type, strict=True)
         ]
         for index in self._time_columns:

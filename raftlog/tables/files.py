@@ -18,9 +18,10 @@ from pyarrow import types
 
 from raftlog.client.errors import ClientError, InvalidArgument, file_errors
 
+from .formats.types import is_one_of
 from .intervals import with_durations
 from .pandas_index import with_index
-from .rows import is_one_of, texts_of
+from .rows import texts_of
 
 SUFFIXES: Final = (".parquet", ".csv")
 GROUP_BYTES: Final = 32 * 2**20  # One row group of a Parquet file is held in memory.

@@ -20,6 +20,7 @@ from raftlog.records.schemas.codec import Schema
 
 from .columns import OF_RECORD
 from .decoding import kind_of
+from .formats.nested_casts import cast_array
 from .formats.types import DEPTH_MAX, FIELDS_MAX, Type
 from .frame_values import avro_names, from_stored, to_stored
 
@@ -125,7 +126,7 @@ def check_fits(batch: pa.RecordBatch, frame: pa.Schema) -> None:
         if kinds.get(name, column.type) == column.type:
             continue
         try:
-            stored = to_stored(column).cast(to_stored(pa.nulls(0, kinds[name])).type)
+            stored = cast_array(to_stored(column), to_stored(pa.nulls(0, kinds[name])).type)
         except CONVERSION_ERRORS:  # The codec will report this error.
             continue
         try:

@@ -21,8 +21,9 @@ import pyarrow.compute as pc
 from pyarrow import types
 
 from .columns import distinct
-from .formats.types import DECIMAL_DIGITS_MAX, Type
-from .rows import BYTES, LISTS, SECONDS, TEXTS, is_one_of
+from .formats.nested_casts import as_entries, offsets_of
+from .formats.types import BYTES, DECIMAL_DIGITS_MAX, LISTS, TEXTS, Type, is_one_of
+from .rows import SECONDS
 
 UNIT_DIGITS: Final = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 INT64_DIGITS: Final = 19
@@ -74,14 +75,14 @@ def to_stored(array: pa.Array, *, keeps_times: bool = False) -> pa.Array:
             list(map(inner, array.flatten())), avro_names(kind.names), mask=array.is_null()
         )
     if types.is_map(kind):
-        entries = inner(_as_list(array))
+        entries = inner(as_entries(array))
         keys, items = entries.values.flatten()
         if keys.type != pa.string():  # The keys of an Avro map must be strings.
             return entries
         return pa.MapArray.from_arrays(entries.offsets, keys, items, mask=array.is_null())
     if is_one_of(kind, LISTS):
         return pa.ListArray.from_arrays(
-            _offsets(array), inner(array.flatten()), mask=array.is_null()
+            offsets_of(array), inner(array.flatten()), mask=array.is_null()
         )
     if types.is_interval(kind):
         return pa.array(
@@ -153,10 +154,10 @@ def from_stored(array: pa.Array, kind: Type) -> pa.Array:
         ]
         return pa.StructArray.from_arrays(fields, fields=list(kind), mask=array.is_null())
     if types.is_map(kind):
-        entries = _as_list(array) if types.is_map(array.type) else array
+        entries = as_entries(array) if types.is_map(array.type) else array
         keys, items = map(from_stored, entries.flatten().flatten(), (kind.key_type, kind.item_type))
         return pa.MapArray.from_arrays(
-            _offsets(entries), keys, items, type=kind, mask=array.is_null()
+            offsets_of(entries), keys, items, type=kind, mask=array.is_null()
         )
     if is_one_of(kind, LISTS):
         return _lists_from_stored(array, kind)
@@ -195,7 +196,7 @@ def with_categories(array: pa.Array, kind: Type, categories: pa.Array) -> pa.Arr
 
 
 def _lists_from_stored(array: pa.Array, kind: Type) -> pa.Array:
-    offsets = _offsets(array)
+    offsets = offsets_of(array)
     items = array.flatten()
     mask = array.is_null()
     if types.is_fixed_size_list(kind):
@@ -216,21 +217,6 @@ def _lists_from_stored(array: pa.Array, kind: Type) -> pa.Array:
         return lists.from_arrays(offsets, items, type=kind, mask=mask)
     views = pa.ListViewArray if types.is_list_view(kind) else pa.LargeListViewArray
     return views.from_arrays(offsets[:-1], np.diff(offsets), items, type=kind, mask=mask)
-
-
-def _as_list(maps: pa.Array) -> pa.Array:
-    kind = maps.type
-    return maps.cast(
-        pa.list_(
-            pa.struct([pa.field("key", kind.key_type, nullable=False), ("value", kind.item_type)])
-        )
-    )
-
-
-def _offsets(lists: pa.Array) -> pa.Array:
-    """Return where each list begins in `lists.flatten()`, and where the last one ends."""
-    lengths = pc.list_value_length(lists).fill_null(0).to_numpy()
-    return pa.array(np.concatenate(([0], np.cumsum(lengths))), pa.int32())
 
 
 def _is_in_seconds(kind: Type) -> bool:

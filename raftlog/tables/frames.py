@@ -21,10 +21,10 @@ from raftlog.records.reading.reader import Events
 
 from .columns import HEADERS, HEADERS_TYPE, TOMBSTONE
 from .duckdb_types import check_exportable, with_json
-from .formats.types import DECIMAL_DIGITS_MAX, JSON, stored
+from .formats.nested_casts import cast_rows
+from .formats.types import DECIMAL_DIGITS_MAX, JSON, TEXTS, is_one_of, stored
 from .pandas_index import with_index
 from .record_columns import headers_of
-from .rows import TEXTS, is_one_of
 
 JSON_COLUMNS: Final = "raftlog.json_columns"  # The key in `attrs` of a pandas frame.
 COMPARED_ROWS: Final = 4096
@@ -87,7 +87,7 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
         def batches() -> Iterator[pa.RecordBatch]:
             try:
                 for batch in stream:
-                    yield batch.cast(schema) if is_relation else batch
+                    yield cast_rows(batch, schema) if is_relation else batch
             except (OSError, pa.ArrowException) as error:
                 raise ClientError(f"the frame can't be read: {error}") from None
 

@@ -10,6 +10,8 @@ from typing import Final
 import pyarrow as pa
 from pyarrow import types
 
+from .formats.nested_casts import cast_array
+
 DAY_NS: Final = 86_400 * 10**9
 
 
@@ -45,7 +47,7 @@ def with_durations(array: pa.Array) -> pa.Array:
             with_durations(whole.items),
             mask=whole.is_null(),
         )
-    whole = whole.cast(pa.list_(kind.value_type))
+    whole = cast_array(whole, pa.list_(kind.value_type))
     return pa.ListArray.from_arrays(
         whole.offsets, with_durations(whole.values), mask=whole.is_null()
     )

@@ -17,8 +17,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.records.text.lines import Headers
 
 from .columns import HEADERS, PARTITION, RAW_KEY, RAW_VALUE, TIMESTAMP, TOMBSTONE
-from .formats.types import PER_SECOND, Type
-from .rows import TEXTS, is_one_of
+from .formats.types import PER_SECOND, TEXTS, Type, is_one_of
 
 # As milliseconds, these numbers would be in the first months of 1970, or after the year 5000.
 SECONDS: Final = range(10**8, 10**10)

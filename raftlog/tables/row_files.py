@@ -22,6 +22,7 @@ from .avro_numbers import is_beyond_arrow, with_json_numbers
 from .decoding import shape_of
 from .files import READ_ROWS, read_parquet
 from .formats.avro import wide_decimal_of
+from .formats.nested_casts import cast_array
 from .formats.shapes import Columns, struct_shape
 from .formats.types import JSON, VALUE, Type
 from .pandas_index import with_index
@@ -104,7 +105,7 @@ def _read_avro(file: BinaryIO) -> RowFile:
                 if problems:
                     raise ValueError(f"row {count + min(problems) + 1}: {problems[min(problems)]}")
                 count += len(rows)
-                yield pa.RecordBatch.from_struct_array(found).cast(schema)
+                yield pa.RecordBatch.from_struct_array(cast_array(found, pa.struct(schema)))
 
     return RowFile(
         pa.RecordBatchReader.from_batches(schema, batches()),

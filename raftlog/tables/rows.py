@@ -18,7 +18,18 @@ from raftlog.records.formats.avro_logical import Date, Timestamp
 from raftlog.records.formats.values import name_of_float
 from raftlog.text import exact_json
 
-from .formats.types import JSON, PER_SECOND, UNKNOWN, Type, fields_of
+from .formats.nested_casts import as_entries
+from .formats.types import (
+    BYTES,
+    JSON,
+    LISTS,
+    PER_SECOND,
+    TEXTS,
+    UNKNOWN,
+    Type,
+    fields_of,
+    is_one_of,
+)
 from .intervals import length_ns
 
 MICROSECONDS: Final = Timestamp("local-timestamp-micros")
@@ -26,25 +37,7 @@ DAY_MS: Final = 86_400_000
 # A derived schema has this type for durations, and for times of day in nanoseconds. With one unit
 # for all, its versions can't disagree.
 SECONDS: Final = pa.decimal128(28, 9)
-TEXTS: Final = (types.is_string, types.is_large_string, types.is_string_view)
-BYTES: Final = (
-    types.is_binary,
-    types.is_large_binary,
-    types.is_binary_view,
-    types.is_fixed_size_binary,
-)
-LISTS: Final = (
-    types.is_list,
-    types.is_large_list,
-    types.is_fixed_size_list,
-    types.is_list_view,
-    types.is_large_list_view,
-)
 PLAIN_SCALES: Final = range(7)  # Arrow writes these decimals without an exponent, and faster.
-
-
-def is_one_of(kind: Type, tests: tuple[Callable[[Type], bool], ...]) -> bool:
-    return any(test(kind) for test in tests)
 
 
 def json_rows(
@@ -108,10 +101,8 @@ def _structs(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
 
 def _maps(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
     """Convert each map as a list of entries, and then make an object of that list."""
-    kind = array.type
-    entry = pa.struct([pa.field("key", kind.key_type, nullable=False), ("value", kind.item_type)])
     inner = pa.list_(pa.struct({"value": wanted.item_type})) if types.is_map(wanted) else UNKNOWN
-    found = json_values(array.cast(pa.list_(entry)), inner, is_avro=is_avro)
+    found = json_values(as_entries(array), inner, is_avro=is_avro)
     return [None if entries is None else _object_of(entries) for entries in found]
 
 

@@ -16,9 +16,9 @@ from raftlog.text import exact_json
 
 from .columns import OF_RECORD, ORIGINAL_NAME, TOMBSTONE, WHOLE_VALUE
 from .decoding import kind_of, shape_of
-from .formats.types import JSON, UNKNOWN, VALUE, Type
+from .formats.types import BYTES, JSON, TEXTS, UNKNOWN, VALUE, Type, is_one_of
 from .frame_schema import check_fits, stored_batch, template_of
-from .rows import BYTES, TEXTS, is_one_of, json_rows, json_values
+from .rows import json_rows, json_values
 
 # For each width of float: the number of bits up to which it stores integers exactly.
 EXACT_BITS: Final = {16: 11, 32: 24, 64: 53}

@@ -21,10 +21,10 @@ from raftlog.records.schemas.declared_types import ITEM, Place, parse_columns, t
 from .columns import OF_RECORD, ORIGINAL_NAME
 from .declared import arrow_type
 from .formats.misfits import declaration_of
+from .formats.nested_casts import cast_array
 from .formats.places import parts_of, type_at, with_type_at
-from .formats.types import JSON, NO_FIELDS, UNKNOWN, VALUE, Type
+from .formats.types import JSON, LISTS, NO_FIELDS, UNKNOWN, VALUE, Type, is_one_of
 from .query_uses import name_in_query
-from .rows import LISTS, is_one_of
 
 TYPES_HEADER: Final = "raftlog.types"
 HEADERS_KEPT_MAX: Final = 100
@@ -38,7 +38,7 @@ def with_header_types(rows: pa.Table) -> pa.Table:
         kind = _nameable(field.type)
         # Without this mark, a single column `value` would be sent bare, and null as a tombstone.
         marks = {ORIGINAL_NAME: VALUE} if field.name == VALUE else None
-        column = rows[index] if kind == field.type else rows[index].cast(kind)
+        column = rows[index] if kind == field.type else cast_array(rows[index], kind)
         rows = rows.set_column(index, pa.field(field.name, kind, metadata=marks), column)
     return rows
 

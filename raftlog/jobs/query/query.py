@@ -26,6 +26,7 @@ from raftlog.tables.changes.open_decimals import doubles_warning
 from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, TOMBSTONE, distinct
 from raftlog.tables.declared import Wanted, wanted_by_topic
 from raftlog.tables.duckdb_types import check_exportable, with_json
+from raftlog.tables.formats.nested_casts import cast_rows
 from raftlog.tables.formats.places import simple_types
 from raftlog.tables.query_uses import name_in_query
 from raftlog.tables.sql import text as sql_text
@@ -686,7 +687,8 @@ class Query:
             raise Obstacle(f"the query needs more memory; {advice}") from None
         except duckdb.Error as error:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
-        return rows.rename_columns(self._selected.names).select(self.schema.names).cast(self.schema)
+        rows = rows.rename_columns(self._selected.names).select(self.schema.names)
+        return cast_rows(rows, self.schema)
 
 
 def _memory_limit(options: Options) -> int:

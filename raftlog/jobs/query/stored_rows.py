@@ -12,6 +12,7 @@ import pyarrow as pa
 
 from raftlog.client.errors import ClientError
 from raftlog.jobs.runtime.work import Obstacle
+from raftlog.tables.formats.nested_casts import cast_rows
 from raftlog.tables.sql.text import quoted_name
 
 from .options import BEYOND_MEMORY
@@ -157,7 +158,7 @@ class StoredRows:
             self.changes = None
             return
         try:
-            self.changes.append(rows.cast(self.schema))
+            self.changes.append(cast_rows(rows, self.schema))
         except (pa.ArrowException, ValueError):  # DuckDB does not return each type as it got it.
             self.changes = None
 

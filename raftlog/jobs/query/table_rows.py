@@ -44,6 +44,7 @@ from raftlog.tables.changes.parsing import ChangeParser, horizon_after, obstacle
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import ERROR, KEY, OFFSET, PARTITION, TIMESTAMP
 from raftlog.tables.decoding import null_word_warner
+from raftlog.tables.formats.nested_casts import cast_rows
 from raftlog.tables.formats.places import new_places
 from raftlog.tables.late_values import ReadAgain
 from raftlog.tables.scan import Topic
@@ -337,7 +338,7 @@ class ChangedRows(TableRows):
         if not lacking:
             return changes
         ids = _ids((changes[n].partition, changes[n].key) for n in lacking)
-        earlier = self.rows.find(self.rows.schema.names, ids).cast(self.rows.schema)
+        earlier = cast_rows(self.rows.find(self.rows.schema.names, ids), self.rows.schema)
         rows = earlier.take(pc.index_in(ids, earlier[ROW_ID].combine_chunks())).to_pylist()
         for n, row in zip(lacking, rows, strict=True):
             changes[n] = completed(changes[n], {field: row.get(names[field]) for field in names})

@@ -14,6 +14,7 @@ from pyarrow import types
 
 from raftlog.records.schemas.declared_types import ITEM, Place
 
+from .nested_casts import as_entries
 from .types import UNKNOWN, Type, fields_of
 
 Places: TypeAlias = frozenset[Place]  # Each stands for a field and for all that is within it.
@@ -42,8 +43,7 @@ def values_at(array: pa.Array, place: Place) -> pa.Array:
         if types.is_struct(kind):
             array = array.flatten()[kind.get_field_index(step)]
         elif types.is_map(kind):
-            entries = pa.list_(pa.struct([kind.key_field, kind.item_field]))
-            _, array = array.cast(entries).flatten().flatten()
+            _, array = as_entries(array).flatten().flatten()
         else:
             array = array.flatten()
     return array

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, TypeAlias
 
 import pyarrow as pa
@@ -26,6 +27,24 @@ FIELDS_MAX: Final = 2000  # The limit for one schema, with nested fields. Furthe
 NESTED_FIELDS_MAX: Final = 200  # An object with more names probably uses them as keys.
 PER_SECOND: Final = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 VALUE: Final = "value"  # The column of a value that has no fields.
+TEXTS: Final = (types.is_string, types.is_large_string, types.is_string_view)
+BYTES: Final = (
+    types.is_binary,
+    types.is_large_binary,
+    types.is_binary_view,
+    types.is_fixed_size_binary,
+)
+LISTS: Final = (
+    types.is_list,
+    types.is_large_list,
+    types.is_fixed_size_list,
+    types.is_list_view,
+    types.is_large_list_view,
+)
+
+
+def is_one_of(kind: Type, tests: tuple[Callable[[Type], bool], ...]) -> bool:
+    return any(test(kind) for test in tests)
 
 
 def fields_of(struct: Type) -> dict[str, Type]:

@@ -42,6 +42,7 @@ from ..confinement import confine
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
 from ..formats.misfits import declaration_of
+from ..formats.nested_casts import cast_rows
 from ..late_values import LateValues, ReadAgain
 from ..query_thread import QueryThread
 from ..query_uses import ColumnUses, TableUses, name_in_query
@@ -278,7 +279,7 @@ def _attempt(
         def computed() -> Iterator[pa.RecordBatch]:
             with scans.own_errors():
                 while (batch := thread.compute(lambda: next(rows, None))) is not None:
-                    yield batch.rename_columns(schema.names).cast(schema)
+                    yield cast_rows(batch.rename_columns(schema.names), schema)
 
         # A query can run again only while the caller has none of its rows. So if a type may change,
         # compute rows ahead: all of them into a file, or the first ones into memory.
