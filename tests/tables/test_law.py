@@ -137,6 +137,9 @@ def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
     # Also without a report, a column of text has the JSON of a time that is out of range.
     if dialect != "JSON" and isinstance(value, str) and not isinstance(shown, str):
         return value == str(shown) or loads(value) == shown
+    # So has a column of text that a further version has turned into bytes.
+    if dialect == "AVRO" and isinstance(value, bytes) and type(shown) is int:
+        return value == str(shown).encode()
     if dialect == REPORTED_JSON:
         return is_same(cell, shown, "JSON")
     if (
@@ -352,6 +355,12 @@ def test_protobuf(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
                     for _ in range(10)
                 ]
         check(rng, values, "PROTOBUF", texts)
+
+
+def test_a_time_fits_a_column_that_two_other_versions_have_made_bytes() -> None:
+    texts = ['"bytes"', '"string"', '{"type": "int", "logicalType": "date"}']
+    table, problems, _ = table_of([framed(2, b"\2")], Registry("AVRO", texts), 1)
+    assert (table["value"].to_pylist(), problems) == ([b"1970-01-02"], {})
 
 
 def test_a_field_mask_fits_a_column_of_bytes() -> None:

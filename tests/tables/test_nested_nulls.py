@@ -54,6 +54,12 @@ def test_results_of_sql_have_them(topic_with):
     assert rows_of(query) == rows_of(f"select gaps from {topic}") == [{"gaps": [None, None]}]
 
 
+def test_a_sink_stores_them(lake, topic_with):
+    write(topic := topic_with(), pa.table({"gaps": [GAPS]}))
+    lake.sink(topic)
+    assert lake.column("gaps") == [GAPS]
+
+
 def test_they_stay_beside_intervals():
     query = "select [{span: interval 1 day, gap: null} for i in range(9)]"
     column = duckdb.connect().sql(query).to_arrow_table()[0].combine_chunks()

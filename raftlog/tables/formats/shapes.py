@@ -187,6 +187,8 @@ def _simple_converter(source: Shape, target: Type) -> Convert:
         return source.others[target]
     if target == pa.string() and (types.is_temporal(source.type) or types.is_decimal(source.type)):
         return as_text  # JSON has them as text, so earlier records may have made such a column.
+    if target == pa.binary() and types.is_temporal(source.type):
+        return as_text  # A further version has turned that column of text into bytes.
     parse = source.parse
     cast = cast_for(source.type, target)
     return partial(refuse, target) if cast is None else lambda value: cast(parse(value))
