@@ -165,6 +165,10 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         """Continue after `pause`. Everything that became due meanwhile runs now, in order."""
         self._ready.extend(self._paused.pop(owner, []))
 
+    def resume_all(self) -> None:
+        for owner in list(self._paused):
+            self.resume(owner)
+
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Result], *args: Any
     ) -> asyncio.Future[Result]:
@@ -261,4 +265,5 @@ def _cancel_rest(loop: VirtualTimeLoop) -> None:
             return
         for task in rest:
             task.cancel()
+        loop.resume_all()  # A paused task would never see that it is cancelled.
         loop.run_until_complete(asyncio.gather(*rest, return_exceptions=True))

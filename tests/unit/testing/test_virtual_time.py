@@ -216,6 +216,18 @@ def test_tasks_of_a_dead_process_do_not_close_the_new_listener() -> None:
     virtual_time.run(scenario())
 
 
+def test_a_run_ends_while_a_node_is_paused() -> None:
+    async def main() -> asyncio.Task[None]:
+        context = contextvars.copy_context()
+        context.run(virtual_time.OWNER.set, 1)
+        task = asyncio.create_task(asyncio.sleep(60), context=context)
+        await asyncio.sleep(1)
+        asyncio.get_running_loop().pause(1)
+        return task
+
+    assert virtual_time.run(main()).cancelled()
+
+
 def test_a_paused_node_runs_nothing_until_it_is_resumed() -> None:
     async def main() -> list[tuple[str, float]]:
         loop = asyncio.get_running_loop()
