@@ -22,6 +22,8 @@ def cast_rows(rows: Rows, schema: pa.Schema) -> Rows:
     """Do what `rows.cast(schema)` should."""
     if not any(map(_contains_unknown, schema.types)):
         return rows.cast(schema)
+    if rows.schema.names != schema.names:
+        raise ValueError(f"the columns are {rows.schema.names}, and not {schema.names}")
     columns = list(map(cast_array, rows.columns, schema.types))
     return type(rows).from_arrays(columns, schema=schema)
 
@@ -38,7 +40,7 @@ def cast_array(array: pa.Array | pa.ChunkedArray, kind: Type) -> pa.Array | pa.C
     both = array.type, kind
     mask = array.is_null()
     if all(map(types.is_struct, both)):
-        columns = dict(zip(array.type.names, array.flatten(), strict=True))
+        columns = {name: array.field(name) for name in array.type.names}
         missing = pa.nulls(len(array))
         fields = [cast_array(columns.get(field.name, missing), field.type) for field in kind]
         return pa.StructArray.from_arrays(fields, fields=list(kind), mask=mask)
