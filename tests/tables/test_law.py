@@ -137,7 +137,7 @@ def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
     # Also without a report, a column of text has the JSON of a time that is out of range.
     if dialect != "JSON" and isinstance(value, str) and not isinstance(shown, str):
         return value == str(shown) or loads(value) == shown
-    # So has a column of text that a further version has turned into bytes.
+    # The same holds if a further version has turned that column into bytes.
     if dialect == "AVRO" and isinstance(value, bytes) and type(shown) is int:
         return value == str(shown).encode()
     if dialect == REPORTED_JSON:
@@ -203,8 +203,8 @@ def is_same_object(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
 
 
 def nanoseconds_of(shown: Any, kind: pa.DataType) -> int:
-    if isinstance(shown, int):
-        return shown
+    if re.fullmatch(r"-?\d+", str(shown)):  # Protobuf's JSON has integers of 64 bits as strings.
+        return int(shown)
     if types.is_duration(kind):
         return int(Decimal(shown[:-1]) * 10**9)
     whole, _, fraction = (
@@ -361,6 +361,22 @@ def test_a_time_fits_a_column_that_two_other_versions_have_made_bytes() -> None:
     texts = ['"bytes"', '"string"', '{"type": "int", "logicalType": "date"}']
     table, problems, _ = table_of([framed(2, b"\2")], Registry("AVRO", texts), 1)
     assert (table["value"].to_pylist(), problems) == ([b"1970-01-02"], {})
+
+
+@pytest.mark.parametrize("integer", ["int64", "google.protobuf.Int64Value"])
+def test_protobuf_milliseconds_do_not_become_a_time_in_1970(integer: str) -> None:
+    imports = [f'import "google/protobuf/{file}.proto";' for file in ("timestamp", "wrappers")]
+    start = f'syntax = "proto3"; {" ".join(imports)} message M'
+    texts = [f"{start} {{ {kind} a = 1; }}" for kind in (integer, "google.protobuf.Timestamp")]
+    time_ms = 1_700_000_000_000
+    time_ns = time_ms * 10**6
+    messages = [b"\x08" + varint(count) for count in (time_ms, time_ns, 0)]
+    if integer != "int64":
+        messages = [b"\n" + varint(len(inner)) + inner for inner in messages]
+    values = [framed(0, b"\0" + message) for message in messages]
+    table, problems, _ = table_of(values, Registry("PROTOBUF", texts), 3)
+    assert table["a"].cast(pa.int64()).to_pylist() == [None, time_ns, 0]
+    assert list(problems) == [0]
 
 
 def test_a_field_mask_fits_a_column_of_bytes() -> None:

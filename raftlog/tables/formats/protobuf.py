@@ -23,7 +23,7 @@ from .connect_decimals import with_struct_decimal
 from .evolution import Changes, Default
 from .json_values import json_shape
 from .shapes import Shape, double_of, list_shape, map_shape, single_of
-from .simple_values import Convert
+from .simple_values import Convert, lenient_parser
 from .times import TIME, TIMES
 from .types import DEPTH_MAX, FIELDS_MAX, JSON, Type, integers_of
 
@@ -38,6 +38,14 @@ def _duration_of(value: Any) -> int:
     raise is_not(value, "duration[ns]")
 
 
+def _count_parser(kind: Type) -> Convert:
+    parse = lenient_parser(kind)
+    return lambda value: parse(int(value))
+
+
+# A later version may make an integer a Timestamp. Protobuf does not tell the integer's unit, so it
+# is checked like that of a declared time. Otherwise milliseconds would become a time in 1970.
+COUNTED_TIMES: Final = {kind: _count_parser(kind) for kind in TIMES if pa.types.is_timestamp(kind)}
 SIMPLE: Final = {
     "string": Shape(pa.string()),
     "bytes": Shape(pa.binary(), base64.b64decode),
@@ -46,12 +54,12 @@ SIMPLE: Final = {
     "float": Shape(pa.float32(), single_of),
     "double": Shape(pa.float64(), double_of),
     **{
-        f"{kind}{bits}": Shape(pa.type_for_alias(f"int{bits}"), int)
+        f"{kind}{bits}": Shape(pa.type_for_alias(f"int{bits}"), int, others=COUNTED_TIMES)
         for kind in ("int", "sint", "sfixed")
         for bits in (32, 64)
     },
     **{
-        f"{kind}{bits}": Shape(pa.type_for_alias(f"uint{bits}"), int)
+        f"{kind}{bits}": Shape(pa.type_for_alias(f"uint{bits}"), int, others=COUNTED_TIMES)
         for kind in ("uint", "fixed")
         for bits in (32, 64)
     },
@@ -216,10 +224,11 @@ def _in_range(kind: Type, number_of: Convert, value: Any) -> int:
 def _wrapped(shape: Shape) -> Shape:
     """Return the shape of a wrapper message, whose value has this shape."""
 
-    def parse(value: Any) -> Any:
+    def unwrapped(parse: Convert, value: Any) -> Any:
         # The codec returns an object if the wrapper has fields that the schema does not know.
         if isinstance(value, dict):
             raise is_not(value, str(shape.type))
-        return shape.parse(value)
+        return parse(value)
 
-    return Shape(shape.type, parse)
+    others = {kind: partial(unwrapped, parse) for kind, parse in shape.others.items()}
+    return Shape(shape.type, partial(unwrapped, shape.parse), others=others)
