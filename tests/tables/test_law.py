@@ -127,6 +127,11 @@ def is_same(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
         )
     if types.is_temporal(kind) and type(shown) is int and dialect == "AVRO":
         return bool(cell.value == shown)
+    # Protobuf's JSON has integers of 64 bits as strings.
+    if types.is_temporal(kind) and dialect == "PROTOBUF" and re.fullmatch(r"-?\d+", str(shown)):
+        seconds = abs(cell.value) / {"us": 10**6, "ns": 10**9}[kind.unit]
+        is_near_1970 = types.is_timestamp(kind) and 0 < seconds < 10**8
+        return cell.value == int(shown) and not is_near_1970
     if types.is_temporal(kind):
         return (
             nanoseconds_of(shown, kind)
@@ -203,8 +208,8 @@ def is_same_object(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
 
 
 def nanoseconds_of(shown: Any, kind: pa.DataType) -> int:
-    if re.fullmatch(r"-?\d+", str(shown)):  # Protobuf's JSON has integers of 64 bits as strings.
-        return int(shown)
+    if isinstance(shown, int):
+        return shown
     if types.is_duration(kind):
         return int(Decimal(shown[:-1]) * 10**9)
     whole, _, fraction = (

@@ -37,6 +37,20 @@ def test_a_cast_keeps_them(number, list_of):
     assert found == wanted
 
 
+def test_a_cast_refuses_other_names():
+    rows = pa.table({"a": [GAPS]})
+    with pytest.raises(ValueError, match="the columns are"):
+        cast_rows(rows.rename_columns(["b"]), rows.schema)
+
+
+def test_a_required_field_gets_no_null_from_its_parent():
+    kind = pa.struct([pa.field("n", pa.int8(), nullable=False), ("gap", pa.null())])
+    rows = pa.table({"a": [{"n": 1, "gap": None}, None]})
+    found = cast_rows(rows, pa.schema({"a": kind}))
+    assert found.to_pylist() == rows.to_pylist()
+    assert found["a"].chunk(0).field("n").null_count == 0
+
+
 def test_json_has_them():
     assert json_values(maps_with(pa.int8())) == ROWS[1:]
 
