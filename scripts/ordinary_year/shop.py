@@ -93,7 +93,9 @@ class Shop:
     def settle(self, timeout_s: float = WAIT_S) -> None:
         """Wait until the shop owes nothing, and no job is left that could run again."""
         self.wait(lambda: not self._compare().missing, "the answers", timeout_s)
-        self.wait(lambda: self.admin.describe_group(BILLING).lag == 0, "the queue to be empty")
+        self.wait(
+            lambda: self.admin.describe_group(BILLING).lag == 0, "the queue to be empty", timeout_s
+        )
 
     def recount(self) -> None:
         """Read the topics again from their start: all answers of the year must still be right."""

@@ -111,6 +111,7 @@ class Trial:
 
     def _wait_for_cluster(self) -> None:
         def is_ready() -> bool:
+            self._machine.check_tunnel()
             admin = self._shop.admin
             return len(admin.describe_cluster().brokers) == len(self._ports.brokers) and not any(
                 topic.under_replicated for topic in admin.list_topics(internal=True)

@@ -97,6 +97,7 @@ class VirtualMachine:
     ) -> None:
         self._disk = disk = directory / "disk.img"
         self._log = directory / "console.log"
+        self._tunnel_log = directory / "tunnel.log"
         self._qemu_command = [
             QEMU,
             *(KVM if _has_kvm() else EMULATION),
@@ -110,7 +111,8 @@ class VirtualMachine:
         ]
         self._ssh = [
             *("ssh", "-F", "/dev/null", "-i", f"{image}/key", "-p", str(ssh_port)),
-            *("-oBatchMode=yes", "-oIdentitiesOnly=yes", "-oLogLevel=error", "-oConnectTimeout=20"),
+            *("-oBatchMode=yes", "-oIdentitiesOnly=yes", "-oLogLevel=error"),
+            f"-oConnectTimeout={WAIT_S:.0f}",  # Under emulation, a busy guest answers late.
             *("-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null", f"root@{HOST}"),
         ]
         self._tunnel_command = [
@@ -139,7 +141,11 @@ class VirtualMachine:
 
         self._qemu = start_process(self._qemu_command, self._log)
         eventually(answers, "the machine to boot", timeout_s=SLOW_S)
-        self._tunnel = start_process(self._tunnel_command, self._log.with_name("tunnel.log"))
+        self._tunnel = start_process(self._tunnel_command, self._tunnel_log)
+
+    def check_tunnel(self) -> None:
+        """Fail if the tunnel has ended. A healthy cluster would then look as if it were down."""
+        assert is_running(self._tunnel), f"SSH's tunnel has ended: {last_line_of(self._tunnel_log)}"
 
     def cut_power(self) -> None:
         kill_processes([self._qemu, self._tunnel])
