@@ -18,6 +18,7 @@ import pytest
 from ordinary_year import answers, costs, keyed_topics, run
 from ordinary_year.box_disk import BoxDisk
 from ordinary_year.database import checker as copies_checker
+from ordinary_year.database.world import DIFFERS
 from ordinary_year.health import Cause, Health
 from ordinary_year.keyed_topics import History, Stored
 from ordinary_year.live import checker as figures_checker
@@ -26,6 +27,9 @@ from ordinary_year.payments import Payments
 from ordinary_year.sites import office
 
 from raftlog.doctor.findings import Diagnosis, Finding, Level, SkippedCheck
+from raftlog.jobs.capture.options import CaptureOptions
+from raftlog.jobs.capture.state import SentColumns, TableState
+from raftlog.jobs.capture.verdicts import OTHER_COLUMNS, judge_followed
 from raftlog.storage.journal import layout
 
 ORDER = {"id": "1", "customer": "anna", "cents": 1200}
@@ -167,6 +171,26 @@ def test_each_rebalance_needs_its_cause(tmp_path: Path, caused: int, count: int)
     health.expect_rebalances("invoices", caused)
     health.diagnose()
     assert len(health.take_complaints()) == count
+
+
+@pytest.mark.parametrize(
+    "state",
+    [
+        {"warnings": (OTHER_COLUMNS,)},
+        {"snapshot": "running", "is_repair": True},
+        {"unfilled_keys": (("1",),)},
+        {"former_names": {"note": 2}, "unchecked": (SentColumns((("note", 25),), {}, 2),)},
+    ],
+)
+def test_a_migration_excuses_what_the_capture_repairs_by_itself(state) -> None:
+    """Some of these states are so short that the year's doctor seldom sees them."""
+    options = CaptureOptions(url="", name="shop", prefix="shop", tables=("public.*",))
+    known = TableState("public", "orders", "shop.public.orders", columns=("id", "note"), **state)
+    verdict = judge_followed(
+        options, known, None, problem=None, follows_migrations=True, is_too_large=False
+    )
+    assert verdict.is_repairing
+    assert DIFFERS.is_named_by("jobs", verdict.difference)
 
 
 def test_a_skipped_check_is_no_good_health(tmp_path: Path) -> None:

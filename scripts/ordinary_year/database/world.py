@@ -59,10 +59,11 @@ upsert = true
 """
 WRITES_MIN: Final = 50  # Before and after the change of an event.
 # From a migration until the table has been read again, a copy does differ. The capture says why.
+# The last line has the ends of its messages about repairs, from raftlog/jobs/capture/verdicts.py.
 DIFFERS: Final = Cause(
     "jobs",
     r"differs from its source$|can't write |open bad records? for "
-    r"|(copy(ing)? it again|a new snapshot)$",
+    r"|(copy(ing)? it again|a new snapshot|whether that needs a snapshot|will send them)$",
 )
 
 
