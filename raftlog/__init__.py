@@ -43,6 +43,7 @@ The node. It imports none of the tools.
         coordinators/    the group, transaction and share coordinators
         transactions/    the requests between brokers for transactions
         repair/          finds damaged logs, and repairs them
+        links/           finds broken links to other brokers
         replication/     the hosted partitions: appends, fetches, leaders and followers
         cluster/         registration, heartbeats, and the broker's view of the metadata
     controller/   the controller role: applies the metadata log, and commits decisions

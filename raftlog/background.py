@@ -181,6 +181,10 @@ class BackgroundTasks:
         self._tasks[task] = None
         task.add_done_callback(self._ended)
 
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._tasks)
+
     def cancel(self) -> None:
         for task in tuple(self._tasks):
             task.cancel()

@@ -111,6 +111,8 @@ class ApiKey(enum.IntEnum):
     RAFTLOG_HAND_OVER = 32004
     RAFTLOG_SCRUB = 32005
     RAFTLOG_PREVIEW_ELECTIONS = 32006  # Private: see protocol/election_preview.py.
+    RAFTLOG_PROBE = 32007  # Private, like the next one: see protocol/links.py.
+    RAFTLOG_REPORT_LINKS = 32008
     RAFTLOG_COMPARE_CLOCKS = 32010  # Private: see protocol/clocks.py.
 
 

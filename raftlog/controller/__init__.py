@@ -6,6 +6,7 @@ controller.py   the state machine of the quorum: start here
 decisions.py    turns decisions into log entries, and replies once they are committed
 fencing.py      tracks the heartbeats of brokers, and fences brokers that are gone
 leadership.py   returns leadership to the preferred leaders
+links.py        takes the brokers' reports of broken links
 recovery.py     collects log reports, and starts the unclean recovery of leaderless partitions
 timers.py       timers that run only while this controller is active
 """

@@ -18,6 +18,7 @@ from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decide, Decisions, Proposals
 from raftlog.controller.fencing import Connection, Fencing, Voters
 from raftlog.controller.leadership import PreferredLeaders
+from raftlog.controller.links import BrokenLinks
 from raftlog.controller.recovery import Recovery
 from raftlog.controller.timers import Timers
 from raftlog.core.controller import tokens
@@ -83,8 +84,15 @@ class Controller:
             decisions=self._decisions,
             timers=self._timers,
         )
+        self._links = BrokenLinks(
+            settings, self._clock, decisions=self._decisions, fencing=self._fencing
+        )
         self._leaders = PreferredLeaders(
-            settings, self._clock, decisions=self._decisions, timers=self._timers
+            settings,
+            self._clock,
+            decisions=self._decisions,
+            timers=self._timers,
+            unfit_leaders=self._links.unfit_leaders,
         )
         self._recovery = Recovery(
             settings, self._clock, decisions=self._decisions, timers=self._timers
@@ -147,6 +155,10 @@ class Controller:
         Raises as `Decisions.submit`.
         """
         return self.submit(lambda image: self._recovery.decide_report(image, request))
+
+    def report_links(self, request: Any) -> Reply:
+        """Accept a broker's report about its links. Raises NotController, StaleBrokerEpoch."""
+        return self._links.report(request, committed_offset=self.image.offset)
 
     async def elect_leaders(self, request: Any) -> Reply:
         """Answer ElectLeaders. Raises as `Decisions.submit`."""
@@ -264,6 +276,7 @@ class Controller:
             )
 
         self._fencing.begin(self.image)
+        self._links.begin()
         self._leaders.begin()
         self._recovery.begin(self.image)
         self._timers.every(

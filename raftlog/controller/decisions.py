@@ -266,6 +266,11 @@ class Decisions:
         future.add_done_callback(lambda done: done.cancelled() or done.exception())
         return future
 
+    def resign(self, reason: str) -> None:
+        """Stop being the active controller. Do not call this from the quorum's callbacks."""
+        self._deactivate(reason)
+        self._log.resign(self._epoch)
+
     def applied(self, image: MetadataImage, *, record_count: int, epoch: ControllerEpoch) -> None:
         """Note that the oldest open entry is committed. `image` is the result."""
         # In its epoch only the active controller proposes entries.
@@ -354,8 +359,7 @@ class Decisions:
                 "this node gives up being the active controller",
                 error,
             )
-            self._deactivate("the metadata log could not be written")
-            self._log.resign(self._epoch)
+            self.resign("the metadata log could not be written")
 
 
 def confirmed(decide: Decide, image: MetadataImage) -> Deciding[r.MetadataRecord, Any]:

@@ -13,7 +13,8 @@ A broker is fenced in four cases:
 
 Needless fencing moves leaders, and so adds load to a cluster that is slow already. So the sessions
 are extended when the controller itself was paused, and a machine whose brokers were late but alive
-gets longer timeouts (see core/controller/patience.py).
+gets longer timeouts (see core/controller/patience.py). A controller that most nodes can't reach
+resigns instead of fencing them.
 """
 
 from __future__ import annotations
@@ -27,8 +28,15 @@ from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decisions
 from raftlog.controller.timers import Timers
 from raftlog.core.controller import brokers
+from raftlog.core.controller.broken_links import Liveness
 from raftlog.core.controller.patience import Patience
-from raftlog.core.controller.sessions import BrokerSession, BrokerSessions, timeout_ms_of
+from raftlog.core.controller.sessions import (
+    HEARTBEAT_FEATURE,
+    HEARTBEAT_TIMEOUT_MS_MIN,
+    BrokerSession,
+    BrokerSessions,
+    timeout_ms_of,
+)
 from raftlog.core.decision import Deciding
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import Broker, FeatureRange
@@ -56,6 +64,7 @@ PAUSE_GRACE_MS: Final = 1500
 # The first session of a broker that is not a voter is this many times as long as usual, because the
 # broker has to find the new active controller.
 FIRST_SESSION_FACTOR: Final = 2
+LATE_SHARE: Final = 0.75  # A heartbeat is late after this share of the session.
 
 logger = logging.getLogger(__name__)
 
@@ -324,7 +333,26 @@ class Fencing:
         # After a pause of this controller, all heartbeats look late.
         if broker is not None and (broker.fenced or not self._paused_ms(now_ms)):
             self._adapt_timeouts(broker, session, now_ms)
+        if broker is not None and (broker.fenced or self._is_late(broker, session, now_ms)):
+            session.unsteady_ms = now_ms
         session.contact_ms = session.request_ms = now_ms
+
+    def _is_late(self, broker: Broker, session: BrokerSession, now_ms: int) -> bool:
+        """True if the broker has been silent for most of an ordinary session."""
+        usual_ms = timeout_ms_of(broker.features, self._settings)
+        return session.heard and now_ms - session.request_ms >= LATE_SHARE * usual_ms
+
+    def live_brokers(self, image: MetadataImage) -> dict[NodeId, Liveness]:
+        """Return the unfenced brokers whose last heartbeat is recent."""
+        now_ms = self._clock.monotonic_ms()
+        live = {}
+        for node_id, broker in image.brokers.items():
+            session = self._sessions.get(node_id)
+            if session is None or not session.heard or session.gone or broker.fenced:
+                continue
+            if not self._is_late(broker, session, now_ms):
+                live[node_id] = Liveness(now_ms - session.unsteady_ms, self._timeout_ms(broker))
+        return live
 
     def track(
         self,
@@ -380,6 +408,10 @@ class Fencing:
             return
         closed_ms = self._clock.monotonic_ms()
         grace_ms = self._reconnect_ms(node_id)
+        last = self._sessions.get(node_id)
+        broker = self._decisions.image.brokers.get(node_id)
+        if last is not None and broker is not None and _has_timed_out(broker, last, closed_ms):
+            grace_ms = max(grace_ms, PAUSE_GRACE_MS)
 
         def check() -> None:
             session = self._sessions.get(node_id)
@@ -448,12 +480,53 @@ class Fencing:
         ):
             self._initial_image = None
 
-        for node_id in self._sessions.expired(unfenced, now_ms=now_ms):
+        expired = self._sessions.expired(unfenced, now_ms=now_ms)
+        if expired and self._is_unreachable(self._decisions.image):
+            logger.warning(
+                "most nodes run, but their heartbeats do not arrive: this controller resigns. "
+                "Check that its controller port is open to them"
+            )
+            self._decisions.resign("brokers can't reach this controller")
+            return
+        for node_id in expired:
             session = self._sessions.get(node_id)
             if session is None:
                 self._fence(node_id, "no session")
             else:
                 self._fence(node_id, f"no heartbeat for {now_ms - session.contact_ms} ms")
+
+    def _is_unreachable(self, image: MetadataImage) -> bool:
+        """True if heartbeats are missing because other nodes can't connect to this one.
+
+        Raft can continue on connections that this node has opened. Another controller then serves
+        the cluster better than fencing most of it.
+        """
+        live = self.live_brokers(image)
+        own_id = self._settings.node_id
+        # After a restart of the whole cluster, the other brokers may still be loading their logs.
+        if own_id not in live or self._is_cluster_starting():
+            return False
+        assert self._voters is not None
+        voters = {voter.node_id for voter in self._voters.describe()}
+        missing = (voters & image.brokers.keys()) - live.keys()
+        if 2 * len(missing) <= len(voters):
+            return False
+        return any(
+            silent_ms < UNHEARD_GRACE_MS and self._owes_heartbeat(image.brokers[node_id])
+            for node_id, silent_ms in self._silent_ms().items()
+            if node_id in missing
+        )
+
+    def _is_cluster_starting(self) -> bool:
+        """True if this node's broker has restarted, and other ones have not been heard yet."""
+        return self._initial_image is not None and self._settings.node_id in self._unheard
+
+    def _owes_heartbeat(self, broker: Broker) -> bool:
+        """True if a broker is neither fenced nor disconnected, and its heartbeat is late."""
+        session = self._sessions.get(broker.node_id)
+        if session is None or session.gone or broker.fenced:
+            return False
+        return self._clock.monotonic_ms() - session.contact_ms >= LATE_SHARE * session.timeout_ms
 
     def peer_closed(self, node_id: NodeId) -> None:
         """Note that the connection to another voter was lost.
@@ -573,3 +646,15 @@ class Fencing:
         # A longer election has probably had several rounds.
         round_ms = min(election_ms, UNHEARD_GRACE_MS)
         return now_ms - self._began_ms >= max(UNHEARD_GRACE_MS, 2 * slowest_ms, 2 * round_ms)
+
+
+def _has_timed_out(broker: Broker, session: BrokerSession, now_ms: int) -> bool:
+    """True if the broker has probably closed its connection because a heartbeat got lost.
+
+    The controller learns of that when the link is repaired. The broker may need a second to notice
+    the repair, and fencing it in that second would be needless.
+    """
+    heartbeat = broker.features.get(HEARTBEAT_FEATURE)
+    if heartbeat is None:
+        return False
+    return now_ms - session.request_ms >= heartbeat.maximum + HEARTBEAT_TIMEOUT_MS_MIN

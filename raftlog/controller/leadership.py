@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from raftlog.config.node import Settings
@@ -26,8 +26,16 @@ class PreferredLeaders:
     """
 
     def __init__(
-        self, settings: Settings, clock: Clock, *, decisions: Decisions, timers: Timers
+        self,
+        settings: Settings,
+        clock: Clock,
+        *,
+        decisions: Decisions,
+        timers: Timers,
+        unfit_leaders: Callable[[], frozenset[NodeId]],
     ) -> None:
+        """`unfit_leaders` returns the brokers whose links are not reliable."""
+        self._unfit_leaders = unfit_leaders
         self._settings = settings
         self._clock = clock
         self._decisions = decisions
@@ -52,9 +60,12 @@ class PreferredLeaders:
             if old is not None and not old.fenced and (new is None or new.fenced):
                 self._fencings[node_id] += 1
         if delta.changed_brokers or delta.changed_partitions:
-            if self._changed_ms is None:
-                self._timers.after(STABLE_MS, self._return_if_stable)
-            self._changed_ms = self._clock.monotonic_ms()
+            self._return_later()
+
+    def _return_later(self) -> None:
+        if self._changed_ms is None:
+            self._timers.after(STABLE_MS, self._return_if_stable)
+        self._changed_ms = self._clock.monotonic_ms()
 
     def _check(self) -> None:
         """Return leadership to all preferred leaders."""
@@ -75,8 +86,12 @@ class PreferredLeaders:
         self._changed_ms = None
         self._return(unstable={node_id for node_id, count in self._fencings.items() if count > 1})
 
-    def _return(self, *, unstable: Container[NodeId] = ()) -> None:
-        if self._settings.auto_leader_rebalance_enable:
-            self._decisions.submit_own(
-                lambda image: elections.decide_return_leadership(image, unstable=unstable)
-            )
+    def _return(self, *, unstable: Iterable[NodeId] = ()) -> None:
+        if not self._settings.auto_leader_rebalance_enable:
+            return
+        unfit = self._unfit_leaders()
+        self._decisions.submit_own(
+            lambda image: elections.decide_return_leadership(image, unstable=unfit.union(unstable))
+        )
+        if unfit:
+            self._return_later()  # The repair of a link need not change the metadata.

@@ -52,6 +52,15 @@ class PeerUnreachable(RaftlogError):
     The request may have taken effect.
     """
 
+    @property
+    def is_closed_by_peer(self) -> bool:
+        """True if the other side has refused or closed the connection, so the network works."""
+        return isinstance(self, PeerClosed) or isinstance(self.__cause__, ConnectionError)
+
+
+class PeerClosed(PeerUnreachable):
+    """The other side has closed or reset the connection."""
+
 
 class PeerRefused(PeerUnreachable):
     """This node and the other one do not accept each other's certificate or password."""
@@ -122,6 +131,11 @@ class PeerConnection:
     def peer(self) -> str:
         """`ip:port` of the node."""
         return self._protocol.peer
+
+    @property
+    def active_at(self) -> float:
+        """When bytes last arrived, in seconds of the loop's clock."""
+        return self._protocol.active_at
 
     @property
     def versions(self) -> Mapping[int, tuple[int, int]]:
@@ -318,11 +332,12 @@ class _PeerProtocol(FrameConnection):
             self._fail_all(f"{self.peer} closed the connection: {tls_problem(exc)}", PeerRefused)
         else:
             self._fail_all(
-                f"the connection to {self.peer} was lost" + (f": {exc}" if exc is not None else "")
+                f"the connection to {self.peer} was lost" + (f": {exc}" if exc is not None else ""),
+                PeerClosed if isinstance(exc, ConnectionError) else PeerUnreachable,
             )
 
     def eof_received(self) -> bool | None:
-        self._fail_all(f"{self.peer} closed the connection")
+        self._fail_all(f"{self.peer} closed the connection", PeerClosed)
         return super().eof_received()
 
     def close(self, reason: str | None = None) -> None:

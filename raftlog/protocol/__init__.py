@@ -42,6 +42,7 @@ raftlog's private requests
     log_ends.py           a broker reports its log ends to the controller
     election_preview.py   asks which replica an unclean election would elect
     repair_requests.py    checks and repairs replicas
+    links.py              brokers probe each other, and report broken links
     clocks.py             nodes compare their clocks
 
 Hidden broker configs, through which the tools query a broker

@@ -275,6 +275,8 @@ class Voter:
         """Give up leadership if this voter leads in `epoch`."""
         if self.raft.is_leader and self.raft.term == epoch:
             self.raft.step_down()
+            if not self.raft.is_alone:
+                self.raft.yield_election()
 
     # --- the turn ---------------------------------------------------------------------------------
 

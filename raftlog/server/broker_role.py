@@ -31,6 +31,7 @@ from raftlog.broker.coordinators.share_offsets import ShareOffsets
 from raftlog.broker.coordinators.share_state_client import ShareStateClient
 from raftlog.broker.coordinators.share_states import ShareCoordinators
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
+from raftlog.broker.links.watch import LinkWatch
 from raftlog.broker.repair.service import RepairService
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.broker.sharing.config import ShareConfigs
@@ -53,6 +54,7 @@ from raftlog.core.metadata.features import (
     MACHINE_FEATURE_PREFIX,
     MIRROR_FEATURE,
     MOMENTS_FEATURE,
+    PROBES_FEATURE,
     REPAIR_FEATURE,
     RESIGNS_FEATURE,
     TIERS_NEW_TOPICS_FEATURE,
@@ -67,6 +69,7 @@ from raftlog.protocol.acls import Operation, ResourceType
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.archive_report import ArchiveReport
 from raftlog.protocol.clocks import ClockReport
+from raftlog.protocol.health_report import HealthReport
 from raftlog.quorum.membership.controllers import Controllers
 from raftlog.server.apis import APIS
 from raftlog.server.apis.acls import AclHandlers
@@ -76,6 +79,7 @@ from raftlog.server.apis.consumer_groups import ConsumerGroupHandlers
 from raftlog.server.apis.fetch import FetchHandlers
 from raftlog.server.apis.find_coordinator import FindCoordinatorHandler
 from raftlog.server.apis.groups import GroupHandlers
+from raftlog.server.apis.links import ProbeHandler
 from raftlog.server.apis.log_admin import LogAdminHandlers
 from raftlog.server.apis.log_queries import LogQueryHandlers
 from raftlog.server.apis.metadata import ClusterHandlers
@@ -100,6 +104,7 @@ from raftlog.server.clock.comparison import ClockComparison
 from raftlog.server.closing import Closing, close_or_abandon
 from raftlog.server.dispatch.api import NO_VERSION, Listeners
 from raftlog.server.dispatch.forwarding import Forwarding
+from raftlog.server.dispatch.isolation import StaleLookups
 from raftlog.server.dispatch.quotas import QuotaMeter
 from raftlog.server.dispatch.router import Router
 from raftlog.server.dispatch.serving import make_listeners, make_router, reachable
@@ -158,6 +163,9 @@ class BrokerRole:
         self._lifecycle_channel = ControllerChannel(
             settings, environment, client_id=f"raftlog-lifecycle-{node_id}", controllers=controllers
         )
+        self._links_channel = ControllerChannel(
+            settings, environment, client_id=f"raftlog-links-{node_id}", controllers=controllers
+        )
         self.lifecycle: BrokerLifecycle | None = None  # Created by `open`.
 
         self.replicas = ReplicaManager(
@@ -185,6 +193,7 @@ class BrokerRole:
         )
         self._connect_transactions()
         self.archive_manager = self._new_archive_manager() if settings.archive_url else None
+        self._links = self._new_link_watch()
 
         self.router = self._router(access, quotas)
         if clocks is not None:
@@ -260,6 +269,7 @@ class BrokerRole:
         for part in (
             self.channel,
             self._lifecycle_channel,
+            self._links_channel,
             self._marker_requests,
             self._verifications,
             self.share_states,
@@ -305,6 +315,31 @@ class BrokerRole:
         )
         self.verifier = TransactionVerifier(
             settings, metadata, environment.clock, self._verifications
+        )
+
+    def _new_link_watch(self) -> LinkWatch:
+        senders = (self._marker_requests, self._verifications, self.share_states, self.dead_letters)
+        return LinkWatch(
+            self._environment,
+            self._settings,
+            replicas=self.replicas,
+            controller=self._links_channel,
+            takes_reports=lambda: ApiKey.RAFTLOG_REPORT_LINKS in self._lifecycle_channel.versions,
+            channels=[sender.channels for sender in senders],
+            on_isolation=self._set_isolated,
+        )
+
+    def _set_isolated(self, is_isolated: bool) -> None:
+        self.router.stale_lookups = StaleLookups() if is_isolated else None
+        self._producer_ids.is_isolated = is_isolated
+
+    def health(self) -> HealthReport:
+        """Return what keeps this broker from replicating or from delivering jobs."""
+        report = self.replicas.health()
+        return replace(
+            report,
+            unreachable_leaders={**self._links.unreachable(), **report.unreachable_leaders},
+            queues=self.share_groups.reports(),
         )
 
     async def _archive_report(self) -> ArchiveReport:
@@ -402,7 +437,7 @@ class BrokerRole:
                 metadata=metadata,
                 clocks=self._clocks.report if self._clocks else ClockReport,
                 set_aside=self.replicas.aside.report,
-                health=lambda: replace(self.replicas.health(), queues=self.share_groups.reports()),
+                health=self.health,
                 scrub=self.repairs.report,
                 archive=self._archive_report if archive_manager else None,
                 ask_archive=archive_manager.requests.answer if archive_manager else None,
@@ -437,6 +472,7 @@ class BrokerRole:
                 on_raised=work_reports.note_raised,
             ),
             self._produce,
+            ProbeHandler(metadata),
             ProducerIdHandlers(self._producer_ids, self.transactions),
             RepairHandlers(self.replicas, self.repairs),
             ShareConsumerHandlers(
@@ -515,7 +551,13 @@ class BrokerRole:
 
     def _features(self) -> Mapping[str, tuple[int, int]]:
         """Return the features with which this broker registers, with their ranges of levels."""
-        names = [LOG_REPORTS_FEATURE, RESIGNS_FEATURE, REPAIR_FEATURE, MIRROR_FEATURE]
+        names = [
+            LOG_REPORTS_FEATURE,
+            RESIGNS_FEATURE,
+            REPAIR_FEATURE,
+            MIRROR_FEATURE,
+            PROBES_FEATURE,
+        ]
         if any(directory.ignores_case for directory in self._logs.directories):
             names.append(CASELESS_FEATURE)
         if self.archive_manager is not None:
@@ -584,6 +626,7 @@ class BrokerRole:
         await self.replicas.wait_until_created()
 
         self.router.open()
+        self._links.start()
         if self.archive_manager is not None:
             self.archive_manager.start()
         logger.info(
@@ -595,6 +638,7 @@ class BrokerRole:
     def controller_is(self, node_id: NodeId) -> None:
         """Take note of the quorum's new leader, which is NO_NODE if there is none."""
         self.channel.controller_is(node_id)
+        self._links_channel.controller_is(node_id)
         if self.lifecycle is not None:
             self.lifecycle.controller_is(node_id)
 
@@ -625,6 +669,7 @@ class BrokerRole:
         if self.archive_manager is not None:
             steps.append(("tiered storage", self.archive_manager.close))
         steps += [
+            ("links to other brokers", self._links.close),
             ("topics on demand", self.auto_topics.close),
             ("replicas of internal topics", self._internal_replicas.close),
             ("replication of new topics", self._auto_replication.close),
@@ -644,6 +689,7 @@ class BrokerRole:
         await closing.take(
             *steps,
             ("heartbeat connection", self._lifecycle_channel.close),
+            ("connection for link reports", self._links_channel.close),
             ("controller connection", self.channel.close),
         )
 

@@ -36,6 +36,7 @@ from raftlog.server.apis.clocks import ClockHandlers
 from raftlog.server.apis.configs import ConfigHandlers
 from raftlog.server.apis.controllers import ControllerHandlers
 from raftlog.server.apis.features import FeatureHandlers
+from raftlog.server.apis.links import LinkReportHandler
 from raftlog.server.apis.partitions import ElectionHandlers
 from raftlog.server.apis.quorum import MetadataLogHandlers
 from raftlog.server.apis.users import UserHandlers
@@ -108,6 +109,7 @@ class ControllerRole:
             AclHandlers(settings, self.controller),
             BrokerHandlers(self.controller),
             self.clocks,
+            LinkReportHandler(self.controller),
             ElectionHandlers(self.controller),
             FeatureHandlers(settings, controller=self.controller, quorum=self.quorum),
             VoterHandlers(settings, quorum=self.quorum, cluster_id=cluster_id),

@@ -384,6 +384,8 @@ class Cluster:
     def cut_off(self, *node_ids: NodeId) -> Fault:
         """Cut the network between these nodes and all others. Clients still reach both sides.
 
+        After `broker.session.timeout.ms`, the nodes without a controller send their clients away.
+
         Raises:
             ValueError: A node is unknown.
         """

@@ -18,6 +18,10 @@ from raftlog.protocol.messages import Fields
 CONNECT_TIMEOUT_MS: Final = 5000
 
 
+class LinkBroken(PeerUnreachable):
+    """The broker runs, but has not answered this one for seconds. Nothing was sent."""
+
+
 class BrokerChannels:
     """The connections to other brokers.
 
@@ -38,6 +42,7 @@ class BrokerChannels:
         self._metadata = metadata
         self._client_id = client_id
         self._peers: dict[NodeId, asyncio.Task[PeerConnection]] = {}
+        self._unreachable: frozenset[NodeId] = frozenset()
         self._is_closed = False
         metadata.subscribe(self._metadata_changed)
 
@@ -58,7 +63,15 @@ class BrokerChannels:
         for node_id in list(self._peers):
             self._drop(node_id)
 
+    def set_unreachable(self, node_ids: frozenset[NodeId]) -> None:
+        """Let open and new requests to these brokers raise LinkBroken or PeerUnreachable."""
+        self._unreachable = node_ids
+        for node_id in sorted(node_ids & self._peers.keys()):
+            self._drop(node_id)
+
     async def _connected(self, node_id: NodeId) -> PeerConnection:
+        if node_id in self._unreachable:
+            raise LinkBroken(f"the link to broker {node_id} is broken")
         opening = self._peers.get(node_id)
         if opening is None or (opening.done() and _peer_of(opening) is None):
             opening = asyncio.get_running_loop().create_task(self._open(node_id))

@@ -28,7 +28,11 @@ from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.node import Endpoint, Settings
 from raftlog.core.controller.archive import tiered_topic
-from raftlog.core.controller.sessions import HEARTBEAT_FEATURE, HEARTBEAT_INTERVAL_MS_MAX
+from raftlog.core.controller.sessions import (
+    HEARTBEAT_FEATURE,
+    HEARTBEAT_INTERVAL_MS_MAX,
+    HEARTBEAT_TIMEOUT_MS_MIN,
+)
 from raftlog.core.metadata.features import ARCHIVE_FEATURE
 from raftlog.core.metadata.image import Broker, MetadataImage
 from raftlog.environment import Environment
@@ -43,7 +47,6 @@ LEAVING_SILENCE_MS_MAX: Final = 2000
 # A heartbeat times out after this many intervals, because the controller may be gone. It never
 # gets more than a third of the session.
 HEARTBEATS_PER_TRY: Final = 3
-HEARTBEAT_TIMEOUT_MS_MIN: Final = 1500  # A short interval does not make the links faster.
 CUT_OFF_HEARTBEATS: Final = 2  # One late response may be a short network problem.
 # The exponential backoff after a refused registration or heartbeat.
 RETRY_PAUSE_MS_MIN: Final = 50

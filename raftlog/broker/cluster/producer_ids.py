@@ -42,6 +42,7 @@ class ProducerIds:
         self._end: ProducerId = 0
         self._lock = asyncio.Lock()
         self._waiting = 0
+        self.is_isolated = False  # While it is True, no producer waits for the controller.
 
     async def take(self) -> ProducerId:
         """Return a new id.
@@ -49,6 +50,8 @@ class ProducerIds:
         Raises CoordinatorLoadInProgress, which clients retry, if the controller assigns no block.
         """
         if self._next == self._end:
+            if self.is_isolated:
+                raise CoordinatorLoadInProgress("this broker is cut off from the controllers")
             if self._waiting >= WAITING_MAX:
                 raise CoordinatorLoadInProgress(
                     f"{self._waiting} producers are waiting for producer ids"

@@ -208,6 +208,8 @@ class CoordinatorRuntime(Generic[AnyShard]):
 
         In the second case, the broker that has sent the client here may have newer metadata.
         """
+        if self.is_isolated:
+            return False
         partition = self._metadata.image.partition(TopicPartition(self.tenant.topic, number))
         is_expected = partition is None or partition.leader == self._settings.node_id
         return is_expected and number not in self._partitions and not self._is_closed
@@ -223,6 +225,11 @@ class CoordinatorRuntime(Generic[AnyShard]):
         return str(uuid.UUID(int=self._environment.random.getrandbits(128), version=4))
 
     # -- requests
+
+    @property
+    def is_isolated(self) -> bool:
+        """True while this broker can't learn of new coordinators, so that waiting is useless."""
+        return self._replicas.is_isolated
 
     async def find(self, key: str, listener: str) -> CoordinatorNode:
         """Return the coordinator of a key.

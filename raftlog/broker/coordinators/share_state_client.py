@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial as bind
 from typing import Any, Final
 
-from raftlog.broker.cluster.broker_channels import BrokerChannels
+from raftlog.broker.cluster.broker_channels import BrokerChannels, LinkBroken
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.coordinators.share_states import ShareCoordinators
 from raftlog.config.node import Settings
@@ -32,6 +32,8 @@ from raftlog.protocol.messages import Fields
 REQUEST_TIMEOUT_MS: Final = 10_000
 ATTEMPTS_MAX: Final = 8  # To reach a coordinator. The pauses add up to about 12 s.
 PAUSE_MS: Final = 100  # After the first attempt. It doubles each time.
+# A broken link moves the coordinator or the partition at once. Members must not wait longer.
+BROKEN_LINK_PAUSE_MS_MAX: Final = 400
 
 
 class ShareStateClient:
@@ -141,7 +143,8 @@ class ShareStateClient:
                 NotCoordinator,
                 PeerUnreachable,
             ) as error:
-                if not attempts_left:
+                is_hopeless = isinstance(error, LinkBroken) and pause_ms > BROKEN_LINK_PAUSE_MS_MAX
+                if not attempts_left or is_hopeless or self._coordinators.runtime.is_isolated:
                     raise CoordinatorNotAvailable(
                         f"no share coordinator answers for {partition}: {error}"
                     ) from error

@@ -76,9 +76,9 @@ class CommittedLog:
 
     @property
     def is_complete(self) -> bool:
-        """True if this broker is the leader, and all records of earlier epochs are committed."""
+        """True if this broker is the leader, and all records of earlier writers are committed."""
         leading = self._partition.leading
-        return leading is not None and leading.high_watermark >= leading.epoch_start_offset
+        return leading is not None and leading.high_watermark >= leading.inherited_end_offset
 
     @property
     def is_awaited(self) -> bool:

@@ -110,6 +110,7 @@ class JointAppends:
         size_bytes = end - start
         if (
             leading is None
+            or leading.is_suspended
             or partition.offline
             or size_bytes > BATCH_BYTES_MAX
             or size_bytes > intake.unchanged_bytes_max
@@ -274,6 +275,8 @@ class Gathered:
         waiting: dict[Acks, list[tuple[Sender, Offset]]] = {}
         for sender, count in senders:
             acks = sender.acks
+            if acks[_REQUIRED_ACKS] == 1:
+                partition.note_early_ack(offset, offset + count)
             if acks[_REQUIRED_ACKS] == 1 and last_offset < partition.log.settled_offset:
                 sender.acknowledged(offset, log_start_offset)
             elif acks in waiting:

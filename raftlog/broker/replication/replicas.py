@@ -30,6 +30,7 @@ from raftlog.broker.replication.leader.fetch_requests import FetchRequests
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
 from raftlog.broker.replication.leader.in_sync_fetches import Follower, InSyncFetches
 from raftlog.broker.replication.log_reports import LogReports
+from raftlog.broker.replication.lost_peers import LostPeers
 from raftlog.broker.replication.partitions.archive_interface import (
     ArchiveInterface,
     require_archive,
@@ -209,6 +210,7 @@ class ReplicaManager:
             on_unsettled=self._syncs.begin,
         )
         self.missing = self._roles.missing
+        self.lost_peers = LostPeers(self._clock, self._hosted, self._roles)
         self.cleaner = LogCleaner(
             environment,
             settings,
@@ -253,6 +255,10 @@ class ReplicaManager:
         return self._hosted
 
     @property
+    def leaders(self) -> FollowedLeaders:
+        return self._leaders
+
+    @property
     def archive(self) -> ArchiveInterface | None:
         """The records in the archive, or None if this broker has none."""
         return self._hosted.archive
@@ -265,6 +271,11 @@ class ReplicaManager:
     def is_cut_off(self) -> bool:
         """True if this broker is cut off from the controllers, so its leadership may be stale."""
         return self._fetch_service.is_cut_off()
+
+    @property
+    def is_isolated(self) -> bool:
+        """True if it has lost other brokers, too: see core/replication/links.py."""
+        return self._hosted.is_isolated
 
     def start(self) -> None:
         """Start the periodic tasks, the log cleaner, and work that the last run left unfinished."""
@@ -357,7 +368,9 @@ class ReplicaManager:
 
         Return (-1, -1) if there is none, or if this broker is cut off. Source: KIP-951.
         """
-        return (NO_NODE, NO_LEADER_EPOCH) if self.is_cut_off else self._hosted.leader_of(partition)
+        if self.is_cut_off or self.is_isolated:
+            return NO_NODE, NO_LEADER_EPOCH
+        return self._hosted.leader_of(partition)
 
     def apply_metadata(self, image: MetadataImage, delta: MetadataDelta | None) -> None:
         """Take the role that `image` gives this broker in each partition. See `ReplicaRoles.apply`.
@@ -524,7 +537,7 @@ class ReplicaManager:
         Raises InvalidProducerEpoch. Source: KIP-890.
         """
         hosted = self._hosted.find(partition)
-        hosted.require_leader()
+        hosted.require_writable()
         return hosted.log.producers.begin_verification(
             producer_id,
             epoch=producer_epoch,
@@ -709,10 +722,11 @@ class ReplicaManager:
         return None if partition is None or partition.leading is None else partition
 
     def require_leader(self, topic: TopicName | TopicId, index: int) -> Partition:
-        """Return a partition that this broker leads."""
+        """Return a partition that this broker leads, and whose leadership is not suspended."""
         partition = self.led(topic, index)
         if partition is None:
             raise self._hosted.missing(topic, index)
+        partition.require_writable()
         return partition
 
     def hosted(self) -> Collection[Partition]:

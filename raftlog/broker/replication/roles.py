@@ -417,6 +417,7 @@ class ReplicaRoles:
         ):
             # The replica got its log while the loss was being reported. Correct that report.
             self._on_placed((partition.topic_id, partition.name.partition), directory.id)
+        was_in_isr = partition.is_in_isr
         led = partition.leading is not None
         now_ms = self._clock.monotonic_ms()
         try:
@@ -435,6 +436,9 @@ class ReplicaRoles:
         if change is not Change.NOTHING:
             changes.roles.append((partition, change, led))
             self._leaders.changed(partition)
+        elif partition.following is not None:
+            self._leaders.isr_changed(partition, has_left=was_in_isr and not partition.is_in_isr)
+            partition.isr_changed()
         # The leader may be the only member of the ISR.
         partition.advance_high_watermark(now_ms=now_ms, brokers=self._hosted.image.brokers)
 

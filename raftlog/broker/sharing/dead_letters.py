@@ -74,10 +74,10 @@ class DeadLetterWriter:
         self._replicas = replicas
         self._metadata = metadata
         self._controller = controller
-        self._channels = BrokerChannels(
+        self.channels = BrokerChannels(
             environment, settings, metadata, client_id=f"raftlog-dead-letters-{settings.node_id}"
         )
-        self.login = self._channels.login
+        self.login = self.channels.login
         self._background = BackgroundTasks()
         # Each share partition here has one task. Its limit of records in flight bounds its list.
         self._queued: dict[SharePartitionLeader, list[DeadLetters]] = {}
@@ -90,7 +90,7 @@ class DeadLetterWriter:
     async def close(self) -> None:
         """Stop. The next leaders write what is left."""
         self._background.cancel()
-        self._channels.close()
+        self.channels.close()
         await self._background.wait()
 
     def put_aside(
@@ -284,7 +284,7 @@ class DeadLetterWriter:
             "timeout": REQUEST_TIMEOUT_MS,
             "topic_data": data,
         }
-        response = await self._channels.request(
+        response = await self.channels.request(
             leader, ApiKey.PRODUCE, fields, timeout_ms=REQUEST_TIMEOUT_MS
         )
         result = response.responses[0].partition_responses[0]

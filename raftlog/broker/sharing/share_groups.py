@@ -363,6 +363,7 @@ class ShareGroups:
         known = self._partitions.get(key)
         if known is not None:
             if known.is_current:
+                known.partition.require_writable()
                 return known
             self._drop(known)
         partition = self._replicas.require_leader(key.topic_id, key.partition)
@@ -395,6 +396,8 @@ class ShareGroups:
                 f"no member of {key.group_id} fetches partition {key.partition} of topic "
                 f"{key.topic_id} here"
             )
+        if known.is_current:
+            known.partition.require_writable()
         return known
 
     # --- Forgetting ---

@@ -78,10 +78,10 @@ class GatheredRequests(Generic[Item]):
         self._api = api
         self._name = api_name(api.api_key)
         self._node_id = settings.node_id
-        self._channels = BrokerChannels(
+        self.channels = BrokerChannels(
             environment, settings, metadata, client_id=f"raftlog-{self._name}-{settings.node_id}"
         )
-        self.login = self._channels.login
+        self.login = self.channels.login
         self._handle = handle
         self._queues: dict[NodeId, _BrokerQueue[Item]] = {}
         self._background = BackgroundTasks()
@@ -104,7 +104,7 @@ class GatheredRequests(Generic[Item]):
 
     async def close(self) -> None:
         """Close the connections. Items without a response get NETWORK_EXCEPTION."""
-        self._channels.close()
+        self.channels.close()
         await self._background.wait()
 
     def _flush(self, node_id: NodeId, queue: _BrokerQueue[Item]) -> None:
@@ -134,7 +134,7 @@ class GatheredRequests(Generic[Item]):
         results: Mapping[Hashable, PartitionErrors] = {}
         try:
             fields = self._api.encode([item for item, _ in items.values()])
-            response = await self._channels.request(
+            response = await self.channels.request(
                 node_id, self._api.api_key, fields, timeout_ms=REQUEST_TIMEOUT_MS
             )
             results = dict(self._api.decode(response))

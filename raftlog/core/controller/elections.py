@@ -60,6 +60,10 @@ def isr_min_of(image: MetadataImage, settings: Settings, topic: str) -> int | No
     """Return a topic's `min.insync.replicas`, or None if the ELR feature is disabled."""
     if not image.features.get(ELR_FEATURE):
         return None
+    return min_insync_replicas_of(image, settings, topic)
+
+
+def min_insync_replicas_of(image: MetadataImage, settings: Settings, topic: str) -> int:
     text = _dynamic_config(image, settings, topic, MIN_ISR_CONFIG)
     return settings.min_insync_replicas if text is None else int(text)
 

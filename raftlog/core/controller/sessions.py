@@ -23,6 +23,9 @@ from raftlog.ids import BrokerEpoch, NodeId
 # A broker registers with this feature, and gives its heartbeat interval as the highest level.
 HEARTBEAT_FEATURE: Final = "raftlog.heartbeat.interval.ms"
 HEARTBEAT_INTERVAL_MS_MAX: Final = 2**15 - 1  # It must fit into a feature's level.
+# A broker waits at least this long for a response. A short interval makes no link faster.
+HEARTBEAT_TIMEOUT_MS_MIN: Final = 1500
+NEVER_MS: Final = -(2**62)
 SILENT_HEARTBEATS: Final = 4  # A session lasts this many heartbeat intervals.
 SILENT_MS_MIN: Final = 2000  # A process may pause for a second, and a link may be slow.
 
@@ -50,6 +53,8 @@ class BrokerSession(Struct):
     lost: bool = False  # The broker did not reconnect in time.
     closed_ms: int | None = None  # When the connection was lost. The next heartbeat clears it.
     incarnation_id: uuid.UUID | None = None  # None until the first request.
+    # When a heartbeat was last late, or came from a fenced broker.
+    unsteady_ms: int = NEVER_MS
 
 
 class BrokerSessions:

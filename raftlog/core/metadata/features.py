@@ -35,6 +35,8 @@ LOG_REPORTS_FEATURE: Final = "raftlog.log.reports"
 RESIGNS_FEATURE: Final = "raftlog.resigns"
 # The broker checks its replicas for other brokers, and sends them intact batches.
 REPAIR_FEATURE: Final = "raftlog.repair"
+# The broker answers the probes with which other brokers check their links to it.
+PROBES_FEATURE: Final = "raftlog.probes"
 # The node knows the rules for mirror topics.
 MIRROR_FEATURE: Final = "raftlog.mirror"
 # One of the broker's disks ignores the case of file names.

@@ -153,6 +153,10 @@ class LeaderState:
         self.high_watermark = high_watermark
         self.lag_ms_max = lag_ms_max
         self.elected_ms = now_ms
+        # True while the broker is isolated, and another replica may have been elected.
+        self.is_suspended = False
+        # No writer waits for the records below this offset, but they may still be committed.
+        self.inherited_end_offset = epoch_start_offset
         self.unknown_producers = UnknownProducers()
         self.replicas: tuple[NodeId, ...] = ()
         self.adding: frozenset[NodeId] = frozenset(adding)
@@ -161,6 +165,11 @@ class LeaderState:
         self.isr: frozenset[NodeId] = frozenset(isr)
         self.maximal_isr = self.isr  # With the replicas that are to be added.
         self._set_replicas(replicas, directories, now_ms)
+
+    def suspend(self, *, log_end_offset: Offset) -> None:
+        """Stop taking writes. The caller answers the waiting ones with an error."""
+        self.is_suspended = True
+        self.inherited_end_offset = log_end_offset
 
     # --- Fetches of followers ---
 
@@ -228,6 +237,17 @@ class LeaderState:
         ):
             progress.fetched_ms = max(progress.fetched_ms, fetched_ms)
             progress.caught_up_ms = max(progress.caught_up_ms, fetched_ms)
+
+    def forget_progress(self, followers: Iterable[NodeId]) -> None:
+        """Forget that these followers had caught up, unless they are in the maximal ISR.
+
+        They neither hold back the high watermark nor join the ISR before they fetch again.
+        """
+        for node_id in followers:
+            progress = self.followers.get(node_id)
+            if progress is not None and node_id not in self.maximal_isr:
+                progress.caught_up_ms = progress.fetched_ms = LONG_AGO_MS
+                progress.log_end_offset = UNKNOWN_OFFSET
 
     # --- The high watermark ---
 
@@ -461,7 +481,9 @@ class LeaderState:
         return NO_BROKER_EPOCH if progress is None else progress.broker_epoch
 
     def _commit(self, isr: Iterable[NodeId], partition_epoch: PartitionEpoch) -> None:
+        former_isr = self.isr
         self.isr = self.maximal_isr = frozenset(isr)
+        self.forget_progress(former_isr)
         self.partition_epoch = partition_epoch
         self.pending = None
 

@@ -218,6 +218,10 @@ class RaftState:
         """Wait for a whole election timeout from now on."""
         self.election_deadline_s = self.now_s() + self.election_timeout_s()
 
+    def yield_election(self) -> None:
+        """Let the other voters try twice before this one starts an election."""
+        self.election_deadline_s = self.now_s() + 3 * self.timing.election_s_max
+
     def hasten_election(self, *, delay_s: float) -> None:
         """Start an election within `delay_s`, unless there is a message from a leader before."""
         self.election_deadline_s = min(self.election_deadline_s, self.now_s() + delay_s)

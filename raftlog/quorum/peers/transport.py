@@ -3,8 +3,8 @@
 Each pair of voters has one, on the controller listener. It is opened again when it is lost.
 
 Of two voters, the one with the larger id connects. Controllers that are not voters connect to all
-voters. A voter that has missed a change of the voters may wait for the wrong side, so after a while
-both sides try.
+voters. The other side tries too if it hears nothing for a while: a firewall may block only one
+direction, or a voter may have missed a change of the voters.
 
 The node that connects sends a request with a private API key, see handshake.py; after the response,
 the connection carries only Raft frames. Each connection has a random generation, and its frames are
@@ -63,8 +63,9 @@ REDIAL_MS_MIN: Final = 10  # Pause after a lost or failed connection. Doubles up
 REDIAL_MS_MAX: Final = 200
 REFUSED_PAUSE_MS: Final = 2000  # Pause after another voter has refused this one.
 KEEPALIVE_MS: Final = 1000  # An idle connection gets a frame after this time.
-# If a voter that should connect to this one has not done so in this time, this one tries.
-PATIENCE_MS: Final = 3000
+# If a voter that should connect to this one is silent for this time, this one tries.
+PATIENCE_MS: Final = 2500
+PATIENCE_CHECK_MS: Final = 250
 SILENCE_MS_MAX: Final = 4000  # A connection without any frame for this time is closed.
 REFUSED_REASONS_MAX: Final = 100  # Each reason is logged once. This many are remembered.
 
@@ -125,6 +126,21 @@ class _Link:
         self.told_replaced: tuple[uuid.UUID, ...] = ()
         self.lost = asyncio.Event()
         self.sent_s = self.received_s = asyncio.get_running_loop().time()
+
+    async def falls_silent(self) -> bool:
+        """Wait until the connection is lost (False), or has been silent for PATIENCE_MS (True)."""
+        loop = asyncio.get_running_loop()
+        was_silent = False
+        while not self.lost.is_set():
+            left_s = self.received_s + PATIENCE_MS / 1000 - loop.time()
+            # Look twice. After a pause of this process, frames may be waiting in the socket.
+            if left_s <= 0 and was_silent:
+                return True
+            was_silent = left_s <= 0
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(max(left_s, PATIENCE_CHECK_MS / 1000)):
+                    await self.lost.wait()
+        return False
 
 
 class Links:
@@ -189,11 +205,7 @@ class Links:
 
         Existing connections to former voters stay until they are lost.
         """
-        voters = self._owner.voters
-        others = self._owner.contacts.keys() - {self._node_id}
-        wanted = (
-            others if voters.kraft_version else {peer for peer in others if peer < self._node_id}
-        )
+        wanted = self._owner.contacts.keys() - {self._node_id}
         for peer in self._dialling.keys() - wanted:
             self._dialling.pop(peer).cancel()
         for peer in sorted(wanted - self._dialling.keys()):
@@ -327,12 +339,14 @@ class Links:
         """Wait until this node should connect to `peer`.
 
         If this node is the connecting side, that is as soon as there is no connection. Otherwise
-        `peer` gets PATIENCE_MS to connect first.
+        `peer` gets PATIENCE_MS to connect first. A connection that `peer` has opened is replaced
+        after the same time of silence, because the other direction may work.
         """
         while True:
             link = self._links.get(peer)
             if link is not None:
-                await link.lost.wait()
+                if await link.falls_silent():
+                    return
             elif peer < self._node_id or self._node_id not in self._owner.voters.ids:
                 return
             else:

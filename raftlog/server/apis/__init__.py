@@ -35,6 +35,7 @@ Cluster
     controllers.py                 Envelope, and DescribeCluster on a controller
     quorum.py                      fetches of the metadata log, and DescribeQuorum
     voters.py                      adds, removes and updates the voters of the quorum
+    links.py                       the private APIs with which brokers find broken links
     clocks.py                      the private API with which nodes compare their clocks
 
 Clients and security

@@ -8,5 +8,6 @@ serving.py         builds the routers and listeners from the declarations and th
 router.py          passes each request to its handler, and encodes the reply or the error
 burst_limiter.py   spreads a burst of requests over several turns of the event loop
 forwarding.py      forwards requests from a broker to the active controller
+isolation.py       makes the clients of an isolated broker ask another one
 quotas.py          throttles clients that exceed a quota
 """

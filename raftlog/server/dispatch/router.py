@@ -25,6 +25,7 @@ from raftlog.server.answers import Handler, RawHandler, error_fields
 from raftlog.server.authorization.needs import OPEN
 from raftlog.server.dispatch.api import ANY_VERSION, NO_VERSION, Api, Listeners
 from raftlog.server.dispatch.burst_limiter import BURST_LIMITED_APIS, BurstLimiter
+from raftlog.server.dispatch.isolation import StaleLookups
 
 # Called before every handler. Raises ApiError to refuse the request. The handler checks the access
 # to single resources.
@@ -126,6 +127,7 @@ class Router:
         self.measure: Measure | None = None  # Set while clients have quotas.
         # The TIMESTAMPED_APIS wait while this returns True. The clock limits that time.
         self.is_clock_in_doubt: Callable[[], bool] = lambda: False
+        self.stale_lookups: StaleLookups | None = None  # Set while the broker is isolated.
         self._opened = asyncio.Event()
         self._burst_limiter = BurstLimiter(self.dispatch)
         self.advertised: Mapping[int, tuple[int, int]] = {
@@ -181,6 +183,9 @@ class Router:
             self.check(context)
         except ApiError as error:
             return self._refuse(context, body, error)
+        if self.stale_lookups is not None and not self.stale_lookups.admit(context, body):
+            context.connection.close()
+            return None
         if raw is not None:
             return raw(context, body)
         return self._handle(context, decode_request(api_key, api_version, body))

@@ -331,7 +331,7 @@ def test_a_durable_follower_fetches_again_only_after_its_sync(tmp_path: Path) ->
                 write = one.manager.append(T0, batch("b"), acks=-1, timeout_ms=FOREVER_MS)
                 await is_syncing.wait()
                 await until(lambda: one.log().is_settled)
-                assert two.manager._leaders._fetchers[1]._in_flight == 0
+                assert two.manager._leaders._fetchers[1, False]._in_flight == 0
                 assert not write.done()
                 may_sync.set()
                 await write

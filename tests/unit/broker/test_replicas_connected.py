@@ -108,7 +108,7 @@ def test_a_follower_that_knows_the_leader_first_retries_at_once(tmp_path: pathli
             await until(lambda: len(one.manager._fetch_service.purgatory) == 1)
             controller.hidden.add(1)
             controller.create_topic("u", (1, 2), topic_id=uuid.UUID(int=600))
-            slots = two.manager._leaders._fetchers[1]._followed[uuid.UUID(int=600)]
+            slots = two.manager._leaders._fetchers[1, False]._followed[uuid.UUID(int=600)]
             await until(lambda: slots[0].failures > 0)  # The leader does not know its role yet.
             controller.reveal(1)
             async with asyncio.timeout(60):

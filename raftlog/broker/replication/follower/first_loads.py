@@ -11,8 +11,9 @@ from typing import Final
 
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.core.metadata.image import Partition as PartitionImage
 from raftlog.environment import Clock, Timer
-from raftlog.ids import INTERNAL_TOPICS, NO_NODE, TopicPartition
+from raftlog.ids import INTERNAL_TOPICS, NO_NODE, NodeId, TopicPartition
 
 DELAY_MS_MAX: Final = 10_000  # The partition has one replica fewer in sync meanwhile.
 # A single replica of new records is a greater risk than a slow coordinator.
@@ -67,19 +68,20 @@ class FirstLoads:
             timer.cancel()
 
     def _may_wait(self, partition: Partition) -> bool:
-        """True if this replica is the preferred leader, and the ISR is large enough without it.
-
-        No replica waits during a reassignment, because two members of the ISR may then share a
-        machine and count as one.
-        """
+        """True if this replica is the preferred leader, and the ISR is large enough without it."""
         state = self._hosted.image.partition(partition.name)
         node_id = self._hosted.node_id
-        if (
-            state is None
-            or state.leader == NO_NODE
-            or state.adding
-            or state.preferred_leader != node_id
-            or node_id in state.isr
-        ):
+        if state is None or state.preferred_leader != node_id:
             return False
-        return len(state.isr) >= max(ISR_SIZE_MIN, partition.min_insync_replicas)
+        return is_dispensable(partition, state, node_id)
+
+
+def is_dispensable(partition: Partition, state: PartitionImage, node_id: NodeId) -> bool:
+    """True if a replica is outside an ISR that is large enough without it, so that it may wait.
+
+    No replica waits during a reassignment, because two members of the ISR may then share a machine
+    and count as one.
+    """
+    if state.leader == NO_NODE or state.adding or node_id in state.isr:
+        return False
+    return len(state.isr) >= max(ISR_SIZE_MIN, partition.min_insync_replicas)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 from raftlog.broker.replication.partitions.archive_interface import ArchivedLogEnd
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.core.replication.fetch_sessions import INITIAL_EPOCH, NO_SESSION
@@ -12,6 +14,8 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.batches import parse_header, verify
 from raftlog.protocol.replica_fetch import encode_partition
 from raftlog.storage.log.appending import UnverifiedBatch
+
+logger = logging.getLogger(__name__)
 
 
 class StartsInBatch(Exception):
@@ -154,9 +158,22 @@ class FollowedPartition:
         log.require_free(offset)
         log.check_cut(offset)
         log.truncate_to(offset)
+        self._warn_of_early_acks(log.log_end_offset)
         if log.log_end_offset < following.high_watermark:
             self.partition.rewound()
         following.truncated(log.log_end_offset)
+
+    def _warn_of_early_acks(self, end_offset: Offset) -> None:
+        early_acks = self.partition.early_acks
+        count = 0 if early_acks is None else early_acks.truncate_to(end_offset)
+        if count:
+            logger.warning(
+                "%s: the truncation to offset %d drops %d records that were acknowledged with "
+                "acks=1, because the new leader lacks them. Use acks=all to prevent such losses",
+                self.partition.name,
+                end_offset,
+                count,
+            )
 
     def start_at(self, offset: Offset) -> None:
         """Delete the whole log, and start it again at `offset`: the leader has nothing below it."""
@@ -166,6 +183,7 @@ class FollowedPartition:
         log.require_free()
         offsets = range(log.earliest_offset, log.log_end_offset)
         log.truncate_fully_and_start_at(offset)
+        self.partition.early_acks = None
         log.log_deletion(
             offsets,
             f"this replica starts again at offset {offset}, "

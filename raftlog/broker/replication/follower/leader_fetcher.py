@@ -1,4 +1,4 @@
-"""Fetches all partitions that this broker follows and another broker leads, over one connection.
+"""Fetches partitions that this broker follows and another broker leads, over one connection.
 
 A fetch waits at the leader until there is data. If partitions are added meanwhile, a second fetch
 is sent on the same connection. The leader then answers the first one at once, so the new partitions
@@ -40,6 +40,7 @@ from raftlog.core.replication.fetch_sessions import (
     next_epoch,
 )
 from raftlog.core.replication.follower import backoff_ms
+from raftlog.core.replication.links import Stall
 from raftlog.core.replication.throttle import Throttle
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, KafkaStorageError, RaftlogError, error_for
@@ -75,7 +76,7 @@ logger = logging.getLogger("raftlog.broker.replication.leader_fetcher")
 
 
 class LeaderFetcher:
-    """The fetcher for one leader."""
+    """One of the two fetchers for a leader: see followed_leaders.py."""
 
     def __init__(
         self,
@@ -88,7 +89,13 @@ class LeaderFetcher:
         aside: SetAside,
         replica_reads: ReplicaReads,
         on_storage_error: Callable[[Partition, Exception], object],
+        *,
+        is_for_backlogs: bool,
+        on_misplaced: Callable[[list[Partition]], None],
     ) -> None:
+        """`on_misplaced` gets the partitions that belong to the leader's other fetcher now."""
+        self._is_for_backlogs = is_for_backlogs
+        self._on_misplaced = on_misplaced
         self._environment = environment
         # Store the loop: before Python 3.12, `get_running_loop` makes a system call.
         self._event_loop = asyncio.get_running_loop()
@@ -136,7 +143,13 @@ class LeaderFetcher:
         self._connect_failures = 0
         # Why the leader can't be reached, until it answers again.
         self.unreachable: str | None = None
+        self.fails_to_connect = False
         self._is_stopped = False
+        self._stays_connected = False
+        self._stall = Stall(fetch_wait_ms=settings.replica_fetch_wait_max_ms)
+        self._has_response = False  # Since the last `check_progress`.
+        self._checked_active_at = 0.0  # The connection's `active_at` at that call.
+        self._after_responses: list[Callable[[], None]] = []
 
     @property
     def is_idle(self) -> bool:
@@ -168,6 +181,39 @@ class LeaderFetcher:
             if self._session is not None:
                 self._session.forget_partition(followed)
 
+    def is_repairing(self, partition: Partition) -> bool:
+        return self._followed[partition.topic_id][partition.name.partition].is_repairing
+
+    def after_responses(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once no fetch is in flight, if one is in flight now."""
+        if self._in_flight:
+            self._after_responses.append(callback)
+
+    def check_progress(self, elapsed_ms: int) -> bool:
+        """Return True if fetches have brought bytes since the last call, `elapsed_ms` ago.
+
+        Close the connection if it has stalled.
+        """
+        has_progress = self._has_response
+        self._has_response = False
+        if has_progress:
+            self._stall.note_response()
+        peer = self._peer
+        if peer is None:
+            return False
+        has_progress = has_progress or peer.active_at != self._checked_active_at
+        self._checked_active_at = peer.active_at
+        if self._stall.advance(elapsed_ms, is_waiting=self._in_flight > 0 and not has_progress):
+            logger.info("node %d does not answer a fetch: connecting again", self._leader)
+            peer.close()
+        return has_progress
+
+    def report_again(self, partition: Partition) -> None:
+        """Name the partition in the next fetch, if it is still fetched here."""
+        followed = self._followed.get(partition.topic_id, {}).get(partition.name.partition)
+        if followed is not None:
+            self.mark_unreported(followed)
+
     def log_start_moved(self, partition: Partition) -> None:
         followed = self._followed.get(partition.topic_id, {}).get(partition.name.partition)
         if followed is not None:
@@ -190,14 +236,20 @@ class LeaderFetcher:
         for siblings in self._followed.values():
             yield from siblings.values()
 
-    def run(self, endpoint: tuple[str, int] | None) -> None:
-        """Fetch from `endpoint`. If it is None, wait until the leader's address is known."""
+    def run(self, endpoint: tuple[str, int] | None, *, stays_connected: bool = False) -> None:
+        """Fetch from `endpoint`. If it is None, wait until the leader's address is known.
+
+        With `stays_connected`, keep a connection ready although there is no partition yet.
+        """
+        if stays_connected and not self._stays_connected:
+            self._due.set()
+        self._stays_connected = stays_connected
         if endpoint != self._endpoint:
             self._endpoint = endpoint
             self._connect_failures = 0
             if self._peer is not None:
                 self._peer.close()
-        if not self._followed and self._peer is not None:
+        if self.is_idle and self._peer is not None and (self._in_flight or not stays_connected):
             # The broker leads nothing any more. It may be dead, so do not wait for its response.
             self._peer.close()
         if endpoint is not None and self._main is None:
@@ -241,9 +293,12 @@ class LeaderFetcher:
                 await self._pause(None)
 
     async def _until_due(self) -> None:
-        while self._endpoint is None or not self._has_due():
+        while self._endpoint is None or not (self._has_due() or self._lacks_connection()):
             self._due.clear()
             await self._due.wait()
+
+    def _lacks_connection(self) -> bool:
+        return self._stays_connected and (self._peer is None or self._peer.closed)
 
     def _has_due(self) -> bool:
         now = self._event_loop.time()
@@ -253,14 +308,21 @@ class LeaderFetcher:
         if self._peer is None or self._peer.closed:
             assert self._endpoint is not None
             host, port = self._endpoint
-            self._peer = await PeerConnection.open(
-                self._environment.network,
-                host,
-                port,
-                client_id=f"broker-{self._hosted.node_id}-fetcher",
-                timeout_ms=CONNECT_TIMEOUT_MS,
-                login=self._login,
-            )
+            try:
+                self._peer = await PeerConnection.open(
+                    self._environment.network,
+                    host,
+                    port,
+                    client_id=f"broker-{self._hosted.node_id}-fetcher",
+                    timeout_ms=CONNECT_TIMEOUT_MS,
+                    login=self._login,
+                )
+            except PeerUnreachable:
+                self.fails_to_connect = True
+                raise
+            self.fails_to_connect = False
+            # A handshake is no progress: its small packets pass a link that drops large ones.
+            self._checked_active_at = self._peer.active_at
         return self._peer
 
     async def _pause(self, error: PeerUnreachable | None) -> None:
@@ -363,6 +425,8 @@ class LeaderFetcher:
         Then send the next fetch, or complete the future `ended`, which `_run_rounds` awaits.
         """
         self._in_flight -= 1
+        while self._after_responses and not self._in_flight:
+            self._after_responses.pop()()
         if epoch == INITIAL_EPOCH and self._opening is session.peer:
             self._opening = None
         if ended.done():  # The fetcher has stopped.
@@ -375,6 +439,7 @@ class LeaderFetcher:
         if isinstance(response, PeerUnreachable):
             error = response
         else:
+            self._has_response = True
             try:
                 self._apply_response(session, epoch, parse_fetch_response(response))
                 self.unreachable = None
@@ -540,6 +605,7 @@ class LeaderFetcher:
         )
 
     def _handle_response(self, session: Session, epoch: int, answer: FetchResponse) -> None:
+        misplaced: list[Partition] = []
         for topic, partitions in answer.topics:
             assert not isinstance(topic, str)
             siblings = self._followed.get(topic, {})
@@ -557,6 +623,11 @@ class LeaderFetcher:
                         self._unsettled[followed] = None
                     if self._session is None and len(fetched.records):
                         self._move_to_end(topic, fetched.partition, followed)
+                    is_behind = followed.partition.log.log_end_offset < fetched.high_watermark
+                    if is_behind != self._is_for_backlogs and not fetched.error_code:
+                        misplaced.append(followed.partition)
+        if misplaced:
+            self._on_misplaced(misplaced)
 
     def _take(
         self, peer: PeerConnection, followed: FollowedPartition, fetched: FetchedPartition

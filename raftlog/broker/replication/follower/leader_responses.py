@@ -240,12 +240,13 @@ class LeaderResponses:
         logger.info(
             "%s: truncating the log from offset %d to %d, "
             "where it diverges from the leader's (node %d, leader epoch %d); "
-            "no committed record is lost",
+            "no committed record is lost, but up to %d with acks=1 or acks=0",
             partition.name,
             log.log_end_offset,
             offset,
             self._leader,
             diverging_epoch,
+            log.log_end_offset - offset,
         )
         if log.needs_preparation(offset) or log.needs_announcement(log.end_after_cut(offset)):
             self._begin_repair(followed, partial(self._cut, followed, offset))

@@ -387,8 +387,11 @@ class FetchService:
             or target.leader_epoch not in (leading.leader_epoch, NO_LEADER_EPOCH)
             or partition.offline
             or not limits.reads_zstd
+            or leading.is_suspended
         ):
             leading = self._require(partition, limits, target)
+            if self._would_wait_in_vain(partition, limits, target):
+                return Fetched(NotLeaderOrFollower.code)  # Without a hint, which may be stale.
         if self._is_rack_aware and leading is not None and limits.rack:
             nearest = self._nearest(leading, limits, target)
             if nearest != NO_NODE:
@@ -678,6 +681,16 @@ class FetchService:
         if limits.rack is None:
             return partition.require_leader(target.leader_epoch)
         return partition.require_reader(target.leader_epoch)
+
+    def _would_wait_in_vain(
+        self, partition: Partition, limits: FetchLimits, target: FetchTarget
+    ) -> bool:
+        """True if a consumer is at the end of a replica that may get no more records."""
+        if limits.replica_id >= 0 or target.fetch_offset < partition.readable_end(limits):
+            return False
+        if partition.leading is not None:
+            return partition.leading.is_suspended
+        return bool(limits.rack) and (self._hosted.is_isolated or not partition.is_in_isr)
 
     def _nearest(self, leading: LeaderState, limits: FetchLimits, target: FetchTarget) -> NodeId:
         """Return the replica in the consumer's rack, or NO_NODE if this one should serve it."""

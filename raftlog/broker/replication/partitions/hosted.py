@@ -43,6 +43,7 @@ class HostedPartitions:
         # Partitions of this broker that must not get a new log: see missing_logs.py.
         self.without_log: dict[TopicPartition, TopicId] = {}
         self.archive: ArchiveInterface | None = None  # None without an archive.
+        self.is_isolated = False  # See core/replication/links.py.
         self.may_fetch = asyncio.Event()  # Cleared while a disk hangs: see hung_disk.py.
         self.may_fetch.set()
         # Tells whether a follower has room for records of this size: see full_disk.py.

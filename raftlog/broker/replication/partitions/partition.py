@@ -44,6 +44,7 @@ from raftlog.core.log.mirrored import place_mirrored
 from raftlog.core.log.transactions import Verification
 from raftlog.core.metadata.history import NO_ELECTIONS
 from raftlog.core.metadata.image import Partition as PartitionImage
+from raftlog.core.replication.early_acks import EarlyAcks
 from raftlog.core.replication.follower import FollowerState
 from raftlog.core.replication.leader import Brokers, LeaderState, check_leader_epoch
 from raftlog.core.replication.throttle import is_throttled
@@ -117,6 +118,7 @@ class Partition:
         "delete_waits",
         "disk_waits",
         "divergence",
+        "early_acks",
         "elections",
         "following",
         "gathered",
@@ -126,6 +128,7 @@ class Partition:
         "heirs",
         "intake",
         "is_being_added",
+        "is_in_isr",
         "is_read_checked",
         "is_throttled_follower",
         "is_throttled_leader",
@@ -180,6 +183,8 @@ class Partition:
         )
         self.elections = NO_ELECTIONS
         self.is_being_added = False
+        self.is_in_isr = False  # According to the metadata.
+        self.early_acks: EarlyAcks | None = None  # None until the first write with acks=1.
         self.has_successor = False  # A reassignment is adding other replicas.
         self.heirs: frozenset[NodeId] = frozenset()  # See `unflushed_heirs`.
         # The leader's flush is enough. Only `LogReports` sets this, and any change clears it.
@@ -281,6 +286,18 @@ class Partition:
                 raise NotLeaderOrFollower(f"this broker does not lead {self.name}")
         return leading
 
+    def require_writable(self) -> LeaderState:
+        """Like `require_leader`, but a suspended leader raises NotLeaderOrFollower."""
+        leading = self.leading
+        if leading is None or self.offline:
+            return self.require_leader()
+        if leading.is_suspended:
+            raise NotLeaderOrFollower(self.why_suspended())
+        return leading
+
+    def why_suspended(self) -> str:
+        return f"this broker is cut off from the cluster, and may no longer lead {self.name}"
+
     def require_reader(self, requested_epoch: LeaderEpoch) -> LeaderState | None:
         """Return the leader's state, or None on a follower: consumers may read there, too.
 
@@ -307,8 +324,9 @@ class Partition:
         self.elections = image.elections
         self.relies_on_leader = False
         self.is_being_added = node_id in image.adding
+        self.is_in_isr = node_id in image.isr
         self.has_successor = bool(image.adding) and not self.is_being_added
-        if node_id in image.isr or self.log.log_start_offset == self.log.log_end_offset:
+        if self.is_in_isr or self.log.log_start_offset == self.log.log_end_offset:
             self.agreed_epoch = image.leader_epoch
         if image.leader_epoch == role.leader_epoch:
             if self.leading is not None:
@@ -438,7 +456,7 @@ class Partition:
         """
         if self.gathered is not None:
             self.gathered.append()
-        leading = self.require_leader()
+        leading = self.require_writable()
         if self.intake.is_mirror:
             raise PolicyViolation(
                 f"{self.name.topic} is a mirror of a topic in another cluster, and accepts no "
@@ -461,7 +479,15 @@ class Partition:
         )
         if not appended.duplicate:
             self._after_append(leading, appended, now_ms, brokers)
+            if acks == 1:
+                self.note_early_ack(appended.first_offset, appended.last_offset + 1)
         return appended
+
+    def note_early_ack(self, first_offset: Offset, end_offset: Offset) -> None:
+        """Note records with acks=1, which are acknowledged before they are committed."""
+        if self.early_acks is None:
+            self.early_acks = EarlyAcks()
+        self.early_acks.add(first_offset, end_offset, (self.leading or self.role).high_watermark)
 
     def append_mirrored(self, records: Buffer, *, now_ms: int, brokers: Brokers) -> Appended:
         """Append a mirror's batches at their own offsets, and wake the waiting fetches.
@@ -469,7 +495,7 @@ class Partition:
         Raises as `require_leader` and `place_mirrored`, NotEnoughReplicas, KafkaStorageError, and
         PolicyViolation unless this is a mirror topic.
         """
-        leading = self.require_leader()
+        leading = self.require_writable()
         if not self.intake.is_mirror:
             raise PolicyViolation(f"{self.name.topic} is not a mirror topic, or was promoted")
         if not leading.has_enough_replicas(self.min_insync_replicas):
@@ -501,7 +527,7 @@ class Partition:
 
         Raises as `require_leader` and `Log.append_gathered`.
         """
-        leading = self.require_leader()
+        leading = self.require_writable()
         self.log.keeps_last_append = bool(self._follower_waits)
         appended = self.log.append_gathered(batches, leading.leader_epoch, now_wall_ms)
         self._after_append(leading, appended, now_ms, brokers)
@@ -630,7 +656,7 @@ class Partition:
         Return the low watermark if it has reached the offset, otherwise a future of it; see
         `MarkWaits.add`. Raises PolicyViolation, OffsetOutOfRange. Source: KIP-107.
         """
-        leading = self.require_leader()
+        leading = self.require_writable()
         if not self.log.config.deletes:
             raise PolicyViolation(
                 f"records of {self.name} can't be deleted: "

@@ -1,0 +1,103 @@
+"""Probes one other broker, on a connection that nothing else can delay."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from raftlog.background import BackgroundTasks
+from raftlog.core.replication.links import Link
+from raftlog.environment import Network
+from raftlog.ids import NodeId, Offset
+from raftlog.network.peer_login import PeerLogin
+from raftlog.network.peers import PeerConnection, PeerUnreachable
+from raftlog.protocol.apis import ApiKey
+from raftlog.protocol.links import VERSION
+
+TIMEOUT_MS: Final = 5000
+# The connection is kept open, because a new one is slow just when packets are lost.
+KEEP_OPEN_S: Final = 30.0
+# More than one Ethernet frame. A link with a wrong MTU passes small packets, but no records.
+PADDING: Final = bytes(2000)
+
+
+class Prober:
+    """Sends one probe at a time, and tells the link its result."""
+
+    def __init__(
+        self,
+        network: Network,
+        login: PeerLogin,
+        link: Link,
+        *,
+        own_id: NodeId,
+        address: tuple[str, int],
+        on_fenced: Callable[[Offset], None],
+    ) -> None:
+        """`on_fenced` gets the end of the peer's metadata if this broker is fenced there."""
+        self._network = network
+        self._login = login
+        self._link = link
+        self._own_id = own_id
+        self._address = address
+        self._on_fenced = on_fenced
+        self._loop = asyncio.get_running_loop()
+        self._background = BackgroundTasks()
+        self._peer: PeerConnection | None = None
+        self._idle_at_s = 0.0
+        self._error: str | None = None
+
+    @property
+    def problem(self) -> str:
+        """Why the link is silent."""
+        host, port = self._address
+        return self._error or f"{host}:{port} does not answer"
+
+    @property
+    def is_idle(self) -> bool:
+        """True if a probe is due only to keep the connection open."""
+        return self._loop.time() >= self._idle_at_s
+
+    def probe(self, *, is_padded: bool, reconnects: bool) -> None:
+        """Begin a probe, unless one is on its way."""
+        if self._background.is_busy:
+            return
+        if reconnects:
+            self.disconnect()
+        self._idle_at_s = self._loop.time() + KEEP_OPEN_S
+        self._background.spawn(self._probe(PADDING if is_padded else b""))
+
+    def disconnect(self) -> None:
+        """Give up the current probe and its connection."""
+        self._background.cancel()
+        if self._peer is not None:
+            self._peer.close()
+        self._idle_at_s = 0.0
+
+    async def _probe(self, padding: bytes) -> None:
+        fields = {"broker_id": self._own_id, "padding": padding}
+        try:
+            peer = await self._connected()
+            response = await peer.request(
+                ApiKey.RAFTLOG_PROBE, fields, version=VERSION, timeout_ms=TIMEOUT_MS
+            )
+        except PeerUnreachable as error:
+            self._error = str(error)
+            self._link.is_refused = error.is_closed_by_peer
+            return
+        self._error = None
+        self._link.note_progress()
+        if response.is_fenced:
+            self._on_fenced(response.metadata_offset)
+
+    async def _connected(self) -> PeerConnection:
+        if self._peer is None or self._peer.closed:
+            self._peer = await PeerConnection.open(
+                self._network,
+                *self._address,
+                client_id=f"broker-{self._own_id}-probe",
+                timeout_ms=TIMEOUT_MS,
+                login=self._login,
+            )
+        return self._peer

@@ -1,0 +1,80 @@
+"""Reports this broker's suspect links to the active controller."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from raftlog.background import OccasionalWork
+from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.core.replication.links import Links
+from raftlog.errors import ApiError
+from raftlog.protocol.apis import ApiKey
+
+TIMEOUT_MS: Final = 2000
+# An empty report keeps the connection open, and its response has the session timeout.
+EMPTY_REPORT_EVERY_S: Final = 30.0
+
+
+class LinkReporter(OccasionalWork):
+    """Sends one report at a time."""
+
+    def __init__(
+        self,
+        links: Links,
+        hosted: HostedPartitions,
+        controller: ControllerRequests,
+        *,
+        is_supported: Callable[[], bool],
+    ) -> None:
+        """`is_supported` is False for controllers of Apache Kafka and of earlier releases."""
+        super().__init__(self._report, "reporting links to the controller")
+        self._links = links
+        self._hosted = hosted
+        self._controller = controller
+        self._is_supported = is_supported
+        self._event_loop = asyncio.get_running_loop()
+        self._due_s = 0.0
+
+    def report_if_due(self) -> None:
+        links = self._links
+        if links.is_cut_off:
+            return
+        if not self._is_supported():
+            links.note_controller(metadata_offset=0, is_needed=False)
+        elif (
+            links.successors
+            or self._event_loop.time() >= self._due_s
+            or any(link.is_suspect for link in links.by_peer.values())
+        ):
+            self.wake()
+
+    async def _report(self) -> None:
+        suspects = [
+            {"target_id": peer, "silent_ms": link.silent_ms, "is_broken": link.is_broken}
+            for peer, link in self._links.by_peer.items()
+            if link.is_suspect
+        ]
+        fields = {
+            "broker_id": self._hosted.node_id,
+            "broker_epoch": self._hosted.own_broker_epoch,
+            "links": suspects,
+        }
+        # Reports continue until the controller has received an empty one.
+        self._due_s = 0.0
+        try:
+            response = await self._controller.request(
+                ApiKey.RAFTLOG_REPORT_LINKS, fields, timeout_ms=TIMEOUT_MS
+            )
+        except ApiError:
+            return  # The heartbeats log why no controller answers.
+        if response.error_code:
+            return
+        if not suspects:
+            self._due_s = self._event_loop.time() + EMPTY_REPORT_EVERY_S
+        self._links.session_timeout_ms = response.session_timeout_ms
+        self._links.note_controller(
+            metadata_offset=response.metadata_offset, is_needed=response.is_needed
+        )

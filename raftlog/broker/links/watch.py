@@ -1,0 +1,192 @@
+"""Watches the links to the other brokers, and carries out the verdicts about them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+
+from raftlog.background import BackgroundTasks, lasting
+from raftlog.broker.cluster.broker_channels import BrokerChannels
+from raftlog.broker.cluster.controller_channel import ControllerRequests
+from raftlog.broker.links.probes import Prober
+from raftlog.broker.links.reports import LinkReporter
+from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.config.node import Settings
+from raftlog.core.metadata.features import PROBES_FEATURE
+from raftlog.core.replication.links import TICK_MS, Link, Links
+from raftlog.environment import Environment
+from raftlog.ids import BrokerEpoch, NodeId
+
+logger = logging.getLogger(__name__)
+
+
+class LinkWatch:
+    """Watches each unfenced broker that answers probes. The others keep Kafka's timeouts."""
+
+    def __init__(
+        self,
+        environment: Environment,
+        settings: Settings,
+        *,
+        replicas: ReplicaManager,
+        controller: ControllerRequests,
+        takes_reports: Callable[[], bool],
+        channels: Sequence[BrokerChannels],
+        on_isolation: Callable[[bool], None],
+    ) -> None:
+        """Prepare the watch. `start` begins it.
+
+        Args:
+            controller: A channel on which no slow request can delay a report.
+            takes_reports: Tells whether the active controller knows RaftlogReportLinks.
+            channels: Their requests over a broken link fail at once.
+            on_isolation: Gets True when this broker becomes isolated, and False at the end.
+        """
+        self._environment = environment
+        self._settings = settings
+        self._replicas = replicas
+        self._channels = channels
+        self._on_isolation = on_isolation
+        # The controller's first response replaces this timeout.
+        self._links = Links(session_timeout_ms=settings.broker_session_timeout_ms)
+        self._reporter = LinkReporter(
+            self._links, replicas.partitions, controller, is_supported=takes_reports
+        )
+        self._probers: dict[NodeId, Prober] = {}
+        self._epochs: dict[NodeId, BrokerEpoch] = {}  # The registration of each watched broker.
+        self._broken: dict[NodeId, str] = {}
+        self._background = BackgroundTasks()
+
+    def start(self) -> None:
+        self._background.spawn(lasting(self._run, "watching the links to other brokers"))
+
+    async def close(self) -> None:
+        self._background.cancel()
+        for prober in self._probers.values():
+            prober.disconnect()
+        await self._reporter.close()
+        await self._background.wait()
+
+    def unreachable(self) -> dict[NodeId, str]:
+        """Return the brokers to which the link is broken, each with the last error."""
+        return self._broken
+
+    async def _run(self) -> None:
+        while True:
+            await self._follow_brokers()
+            self._measure()
+            self._reporter.report_if_due()
+            await self._avoid_broken_links()
+            await self._apply_isolation()
+            # However long this takes, it counts as one tick.
+            await asyncio.sleep(TICK_MS / 1000)
+
+    async def _follow_brokers(self) -> None:
+        """Begin and end links. A broker that was fenced or restarted gets a new one."""
+        image = self._replicas.image
+        listener = self._settings.inter_broker_listener_name
+        epochs = {
+            peer: broker.epoch
+            for peer, broker in image.brokers.items()
+            if peer != self._settings.node_id
+            and not broker.fenced
+            and PROBES_FEATURE in broker.features
+            and listener in broker.endpoints
+        }
+        gone = [peer for peer, epoch in self._epochs.items() if epochs.get(peer) != epoch]
+        self._epochs = epochs
+        for peer in gone:
+            self._probers.pop(peer).disconnect()
+            del self._links.by_peer[peer]
+            self._broken.pop(peer, None)
+        for peer in sorted(epochs.keys() - self._probers.keys()):
+            endpoint = image.brokers[peer].endpoints[listener]
+            self._add_link(peer, (endpoint.host, endpoint.port))
+        if gone:
+            await self._replicas.lost_peers.stop_waiting_for(gone)
+
+    def _add_link(self, peer: NodeId, address: tuple[str, int]) -> None:
+        link = Link(lag_ms_max=self._settings.replica_lag_time_max_ms)
+        self._links.by_peer[peer] = link
+        self._probers[peer] = Prober(
+            self._environment.network,
+            self._replicas.login,
+            link,
+            own_id=self._settings.node_id,
+            address=address,
+            on_fenced=self._links.note_fenced,
+        )
+
+    def _measure(self) -> None:
+        """Let a tick pass, note the progress of fetches, and probe the links that have none."""
+        links = self._links
+        leaders = self._replicas.leaders
+        is_cut_off = self._replicas.is_cut_off
+        is_controller_back = links.is_cut_off and not is_cut_off
+        followed = leaders.followed()
+        links.advance(TICK_MS, is_cut_off=is_cut_off, followed=followed)
+        for peer, link in links.by_peer.items():
+            prober = self._probers[peer]
+            # Only a probe may end an isolation: a fetch does not say that this broker is fenced.
+            if leaders.check_progress(peer, TICK_MS) and not links.successors:
+                link.note_progress()
+            if is_controller_back and link.is_broken:
+                prober.disconnect()  # The link may be repaired, too. Do not wait for a timeout.
+            elif links.needs_probe(link) or prober.is_idle:
+                prober.probe(
+                    is_padded=peer in followed or link.is_suspect,
+                    # A firewall may keep old connections, and block new ones.
+                    reconnects=leaders.fails_to_connect(peer),
+                )
+
+    async def _avoid_broken_links(self) -> None:
+        links = self._links
+        before = self._broken
+        self._broken = {
+            peer: self._probers[peer].problem
+            for peer, link in links.by_peer.items()
+            if link.is_broken
+        }
+        newly_broken = sorted(self._broken.keys() - before.keys())
+        for peer in newly_broken:
+            logger.warning("can't reach broker %d: %s", peer, self._broken[peer])
+        for peer in sorted(before.keys() - self._broken.keys()):
+            _log_repair(peer, links.by_peer[peer])
+
+        for channels in self._channels:
+            channels.set_unreachable(frozenset(self._broken))
+        await self._replicas.leaders.avoid(links.unreliable_leaders())
+        if newly_broken:
+            await self._replicas.lost_peers.stop_waiting_for(newly_broken)
+
+    async def _apply_isolation(self) -> None:
+        links = self._links
+        image = self._replicas.image
+        before = links.successors
+        others = image.brokers.keys() - {self._settings.node_id}
+        links.judge_isolation(metadata_offset=image.offset, others=others)
+        if links.successors == before:
+            return
+        if not before:
+            logger.warning(
+                "this broker has lost the controller, and other brokers may have taken over its "
+                "partitions: it refuses writes to those, and sends its clients away"
+            )
+            self._on_isolation(True)
+        elif not links.successors:
+            logger.info("this broker is no longer isolated")
+            self._on_isolation(False)
+        await self._replicas.lost_peers.suspend_leadership(links.successors)
+
+
+def _log_repair(peer: NodeId, link: Link) -> None:
+    if link.probation_ms:
+        logger.warning(
+            "broker %d answers again, but the link has failed repeatedly: "
+            "this broker waits %d ms before it rejoins that broker's ISRs",
+            peer,
+            link.probation_ms,
+        )
+    else:
+        logger.info("broker %d answers again", peer)

@@ -1,0 +1,63 @@
+"""What a leader does with its partitions when it loses other brokers. broker/links/ says when."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection
+
+from raftlog.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.broker.replication.partitions.partition import Change, Partition
+from raftlog.broker.replication.roles import ROLES_PER_SLICE_MAX, ReplicaRoles
+from raftlog.core.replication.leader import LeaderState
+from raftlog.environment import Clock
+from raftlog.errors import NotLeaderOrFollower
+from raftlog.ids import NodeId
+
+
+class LostPeers:
+    """Neither method changes a leader or an ISR. Only committed metadata does that."""
+
+    def __init__(self, clock: Clock, hosted: HostedPartitions, roles: ReplicaRoles) -> None:
+        self._clock = clock
+        self._hosted = hosted
+        self._roles = roles
+
+    async def stop_waiting_for(self, peers: Collection[NodeId]) -> None:
+        """Let high watermarks pass these followers where they were only about to join the ISR."""
+        async for partition in self._partitions():
+            if partition.leading is not None:
+                partition.leading.forget_progress(peers)
+                partition.advance_high_watermark(
+                    now_ms=self._clock.monotonic_ms(), brokers=self._hosted.image.brokers
+                )
+
+    async def suspend_leadership(self, successors: frozenset[NodeId]) -> None:
+        """Suspend the partitions that one of `successors` may lead by now, and resume the others.
+
+        A suspended leader takes no writes and coordinates nothing. It still serves its followers,
+        and the records that it has.
+        """
+        self._hosted.is_isolated = bool(successors)
+        async for partition in self._partitions():
+            leading = partition.leading
+            state = self._hosted.image.partition(partition.name)
+            # If the image is ahead of the partition, the partition is about to get a new role.
+            if leading is not None and state and state.leader_epoch == leading.leader_epoch:
+                may_be_deposed = not successors.isdisjoint((*leading.maximal_isr, *state.elr))
+                if may_be_deposed and not leading.is_suspended:
+                    self._suspend(partition, leading)
+                elif leading.is_suspended and not may_be_deposed:
+                    leading.is_suspended = False
+                    self._roles.tell_listeners(partition, Change.ELECTED, False)
+            partition.wake_everybody()
+
+    def _suspend(self, partition: Partition, leading: LeaderState) -> None:
+        leading.suspend(log_end_offset=partition.log.log_end_offset)
+        partition.fail_waits(NotLeaderOrFollower(partition.why_suspended()))
+        self._roles.tell_listeners(partition, Change.FOLLOWS, True)
+
+    async def _partitions(self) -> AsyncIterator[Partition]:
+        for number, partition in enumerate(list(self._hosted), 1):
+            if number % ROLES_PER_SLICE_MAX == 0:
+                await asyncio.sleep(0)
+            yield partition

@@ -1,0 +1,188 @@
+"""Judges a broker's links to the other brokers by their progress.
+
+A link is the way from this broker to the port of another one. It makes progress when bytes of a
+response arrive. Bytes count, and not whole responses, so a saturated link is not silent. If fetches
+bring nothing, the broker sends a probe on another connection. A probe needs no disk, so a slow
+flush on either side is not silence either.
+
+    working --(silent for 3 s)--> broken --(progress)--> on probation --> working
+
+The first failure has no probation, and each further one has a longer one.
+
+The verdicts have three effects, and none of them commits a record or elects a leader:
+
+- The broker reports them to the controller, which moves leaders and shrinks ISRs. See
+  core/controller/broken_links.py.
+- The broker does not rejoin ISRs over a link that is broken or on probation.
+- If the broker has lost the controller too, it is *isolated*, and sends its clients away.
+
+Time passes only by `advance`. So a process that was paused blames no link for that pause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from raftlog.ids import NodeId, Offset
+
+TICK_MS: Final = 250
+PROBE_AFTER_MS: Final = 750  # Longer than an idle fetch waits at the leader.
+LATE_MS: Final = 1500
+# With 10 % packet loss, one connection is sometimes silent for 2 s.
+BROKEN_MS: Final = 3000
+# A link without fetches has only one connection that can show progress, so it gets more time.
+UNFETCHED_EXTRA_MS: Final = 1500
+FAILURES_MEMORY_MS: Final = 300_000  # Failures are forgotten after a link has worked this long.
+# A connection to a leader is replaced if a response is this late. The time doubles each time.
+STALLED_MS: Final = 2000
+
+
+class Link:
+    """The link to one other broker."""
+
+    def __init__(self, *, lag_ms_max: int) -> None:
+        """`lag_ms_max` is `replica.lag.time.max.ms`, which scales the probation."""
+        self._lag_ms_max = lag_ms_max
+        self.silent_ms = 0
+        self.is_broken = False
+        # True if the peer's machine has refused the last attempt. Its process is probably down.
+        self.is_refused = False
+        self._was_heard = False
+        self._failure_count = 0
+        self._working_ms = 0  # Since the last failure.
+
+    def advance(self, elapsed_ms: int, *, session_timeout_ms: int, is_fetched: bool) -> None:
+        """Let time pass. `is_fetched` is True if this broker follows the peer."""
+        self.silent_ms += elapsed_ms
+        if self.is_broken:
+            return
+        self._working_ms += elapsed_ms
+        if self._working_ms >= FAILURES_MEMORY_MS:
+            self._failure_count = 0
+
+        limit_ms = max(BROKEN_MS, session_timeout_ms)
+        if not self._was_heard:
+            limit_ms += BROKEN_MS  # The peer may still be starting, and a login takes time.
+        elif not is_fetched:
+            limit_ms += UNFETCHED_EXTRA_MS
+        if self.silent_ms >= limit_ms:
+            self.is_broken = True
+            self._failure_count += 1
+            self._working_ms = 0
+
+    def note_progress(self) -> None:
+        self.silent_ms = 0
+        self.is_broken = False
+        self.is_refused = False
+        self._was_heard = True
+
+    @property
+    def probation_ms(self) -> int:
+        """How long the link must still work: by default 0, 10, 20, 40 and then 60 s at first."""
+        if self._failure_count < 2:
+            return 0
+        doubled_ms = (self._lag_ms_max // 3) << (self._failure_count - 2)
+        return max(min(doubled_ms, 2 * self._lag_ms_max) - self._working_ms, 0)
+
+    @property
+    def is_reliable(self) -> bool:
+        return not self.is_broken and not self.probation_ms
+
+    @property
+    def is_suspect(self) -> bool:
+        """True if the controller should know of this link."""
+        return self.silent_ms >= LATE_MS or not self.is_reliable
+
+
+class Links:
+    """All links of one broker, and whether it is isolated."""
+
+    def __init__(self, *, session_timeout_ms: int) -> None:
+        self.by_peer: dict[NodeId, Link] = {}
+        self.session_timeout_ms = session_timeout_ms
+        # The brokers that may have taken over from this one without its knowledge. It is isolated
+        # while there is one.
+        self.successors: frozenset[NodeId] = frozenset()
+        self.is_cut_off = False  # True while no controller answers its heartbeats.
+        self._cut_off_ms = 0
+        self._is_needed = False
+        # The end of the newest metadata in which another broker has seen this one fenced.
+        self._fenced_offset: Offset = 0
+        # The controller's end of the metadata, or None if it has not answered since the last cut.
+        self._controller_offset: Offset | None = None
+
+    def advance(self, elapsed_ms: int, *, is_cut_off: bool, followed: frozenset[NodeId]) -> None:
+        """Let time pass. `followed` has the leaders from which this broker fetches."""
+        self.is_cut_off = is_cut_off
+        self._cut_off_ms = self._cut_off_ms + elapsed_ms if is_cut_off else 0
+        if is_cut_off:
+            self._controller_offset = None
+        for peer, link in self.by_peer.items():
+            link.advance(
+                elapsed_ms, session_timeout_ms=self.session_timeout_ms, is_fetched=peer in followed
+            )
+
+    def needs_probe(self, link: Link) -> bool:
+        # Without a controller, only the responses to probes can say that this broker is fenced.
+        return self.is_cut_off or link.silent_ms >= PROBE_AFTER_MS
+
+    def note_fenced(self, metadata_offset: Offset) -> None:
+        """Note that this broker is fenced in a peer's metadata, which ends at this offset."""
+        self._fenced_offset = max(self._fenced_offset, metadata_offset)
+
+    def note_controller(self, *, metadata_offset: Offset, is_needed: bool) -> None:
+        """Note the controller's response to a report."""
+        if self._controller_offset is None:
+            self._controller_offset = metadata_offset
+        self._is_needed = is_needed
+
+    def unreliable_leaders(self) -> frozenset[NodeId]:
+        """Return the brokers whose ISRs this broker should not rejoin yet."""
+        if self._is_needed:
+            return frozenset()
+        return frozenset(peer for peer, link in self.by_peer.items() if not link.is_reliable)
+
+    def judge_isolation(self, *, metadata_offset: Offset, others: Iterable[NodeId]) -> None:
+        """Update `successors`. `metadata_offset` is the end of this broker's own metadata.
+
+        A broker that has lost only the controller is not isolated: the quorum may be down, and then
+        no leader can change. A peer that refuses connections is down, so it can't take over.
+        """
+        if not self.is_cut_off:
+            # Heartbeats can return before the metadata that names the new leaders.
+            if self._controller_offset is not None and metadata_offset >= self._controller_offset:
+                self.successors = frozenset()
+        elif metadata_offset < self._fenced_offset:
+            self.successors = frozenset(others)
+        elif self._cut_off_ms >= self.session_timeout_ms // 2:
+            # Being cut off begins only after about the first half of the session.
+            self.successors = frozenset(
+                peer
+                for peer, link in self.by_peer.items()
+                if link.silent_ms > self.session_timeout_ms and not link.is_refused
+            )
+
+
+class Stall:
+    """Decides when a follower replaces a connection that brings nothing.
+
+    After a repair, TCP can take as long again as the fault lasted before it retransmits.
+    """
+
+    def __init__(self, *, fetch_wait_ms: int) -> None:
+        self._fetch_wait_ms = fetch_wait_ms
+        self._patience_ms = STALLED_MS
+        self._waited_ms = 0
+
+    def advance(self, elapsed_ms: int, *, is_waiting: bool) -> bool:
+        """Return True to reconnect. `is_waiting`: a fetch is open, and no byte has arrived."""
+        self._waited_ms = self._waited_ms + elapsed_ms if is_waiting else 0
+        if self._waited_ms < self._fetch_wait_ms + self._patience_ms:
+            return False
+        self._waited_ms = 0
+        self._patience_ms *= 2  # The leader's disk or the link may just be slow.
+        return True
+
+    def note_response(self) -> None:
+        self._patience_ms = STALLED_MS

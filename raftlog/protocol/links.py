@@ -1,0 +1,61 @@
+"""The private requests with which brokers find broken links: see core/replication/links.py.
+
+A broker answers RaftlogProbe, but does not advertise it: some clients fail at an unknown API. It
+names PROBES_FEATURE in its registration instead. Controllers advertise RaftlogReportLinks.
+"""
+
+# Do not add `from __future__ import annotations`: the field types are read at run time.
+
+from dataclasses import field
+from typing import ClassVar, Final
+
+from raftlog.protocol.schema_modules import fields_only
+
+VERSION: Final = 0
+
+
+@fields_only
+class ProbeRequest:
+    """A broker checks its link to another broker."""
+
+    __flexible__: ClassVar[bool] = True
+    broker_id: int = field(metadata={"kafka_type": "int32"})
+    padding: bytes = field(metadata={"kafka_type": "bytes"})  # The response repeats it.
+
+
+@fields_only
+class ProbeResponse:
+    __flexible__: ClassVar[bool] = True
+    error_code: int = field(metadata={"kafka_type": "error_code"})
+    # The end of the receiver's metadata, and whether the sender is fenced in that metadata.
+    metadata_offset: int = field(metadata={"kafka_type": "int64"})
+    is_fenced: bool = field(metadata={"kafka_type": "bool"})
+    padding: bytes = field(metadata={"kafka_type": "bytes"})
+
+
+@fields_only
+class SuspectLink:
+    __flexible__: ClassVar[bool] = True
+    target_id: int = field(metadata={"kafka_type": "int32"})
+    silent_ms: int = field(metadata={"kafka_type": "int64"})
+    is_broken: bool = field(metadata={"kafka_type": "bool"})
+
+
+@fields_only
+class ReportLinksRequest:
+    """A broker names all its links that are late, broken or on probation."""
+
+    __flexible__: ClassVar[bool] = True
+    broker_id: int = field(metadata={"kafka_type": "int32"})
+    broker_epoch: int = field(metadata={"kafka_type": "int64"})
+    links: tuple[SuspectLink, ...]
+
+
+@fields_only
+class ReportLinksResponse:
+    __flexible__: ClassVar[bool] = True
+    error_code: int = field(metadata={"kafka_type": "error_code"})
+    metadata_offset: int = field(metadata={"kafka_type": "int64"})  # The committed end.
+    session_timeout_ms: int = field(metadata={"kafka_type": "int64"})
+    # True if a link between two other brokers is broken, so that ISRs need the sender at once.
+    is_needed: bool = field(metadata={"kafka_type": "bool"})

@@ -1,0 +1,48 @@
+"""Makes the clients of an isolated broker ask another broker for the way.
+
+After NOT_LEADER_OR_FOLLOWER, most clients ask the same broker for metadata again and again, for as
+long as the connection stays open. So the broker closes a connection that repeats such a request.
+It still answers each one once on a new connection: a client that knows only this broker learns the
+other addresses that way, and a last survivor stays readable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from raftlog.network.connection import RequestContext, ServerConnection
+from raftlog.protocol.apis import ApiKey
+
+# Clients send these to any broker, and need one with a controller or with current metadata.
+LOOKUP_APIS: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR, ApiKey.INIT_PRODUCER_ID})
+LOOKUPS_MAX: Final = 16  # Different ones for each connection.
+
+
+class StaleLookups:
+    """The lookups that a broker has answered since it became isolated."""
+
+    def __init__(self) -> None:
+        self._began_s = asyncio.get_running_loop().time()
+        self._answered: dict[ServerConnection, set[int]] = {}
+
+    def admit(self, context: RequestContext, body: memoryview) -> bool:
+        """Return False if the connection should be closed instead of answering this request."""
+        if context.api_key not in LOOKUP_APIS:
+            return True
+        connection = context.connection
+        if connection.opened_at < self._began_s:
+            return False  # The client already knows what this broker could say.
+        if connection not in self._answered:
+            self._answered[connection] = set()
+            connection.on_close(lambda: self._forget(connection))
+
+        answered = self._answered[connection]
+        lookup = hash((context.api_key, bytes(body)))
+        if lookup in answered or len(answered) >= LOOKUPS_MAX:
+            return False
+        answered.add(lookup)
+        return True
+
+    def _forget(self, connection: ServerConnection) -> None:
+        del self._answered[connection]
