@@ -16,7 +16,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from raftlog.testing.simulation.shrink import shrink
-from tests.simulation.cluster import mirror_runs, shared_disk_runs
+from tests.simulation.cluster import link_runs, link_scenes, mirror_runs, shared_disk_runs
 from tests.simulation.cluster.archive import run as archive_run
 from tests.simulation.cluster.mutants import MUTANTS, SEEDS_MAX, Caught, hunt
 from tests.simulation.cluster.operating import run as operating
@@ -130,6 +130,13 @@ def main() -> int:
         action="store_true",
         help="files follow the rules of Windows, and a virus scanner holds them briefly",
     )
+    parser.add_argument(
+        "--links",
+        nargs="*",
+        metavar="LINKS",
+        help="with default timeouts, break these links, such as brokers:ab,ba; "
+        "or each combination, and then run the scripted scenes",
+    )
     parser.add_argument("--trace", action="store_true", help="print the trace of each run")
     parser.add_argument(
         "--shrink",
@@ -152,7 +159,32 @@ def main() -> int:
         return run_mutants(
             arguments.mutants or list(MUTANTS), first=arguments.seed, jobs=arguments.jobs
         )
+    if arguments.links is not None:
+        return run_links(arguments)
     return run_seeds(arguments)
+
+
+def run_links(arguments: argparse.Namespace) -> int:
+    """Run each breakage or scene with a seed of its own. Return the exit status."""
+    runs: dict[str, Callable[[int], Outcome]] = {
+        name: partial(link_runs.run_breakage, name) for name in map(str, link_runs.all_breakages())
+    }
+    runs |= {scene.__name__: scene.of_seed for scene in link_scenes.SCENES}
+    names = arguments.links or list(runs)
+    if unknown := [name for name in names if name not in runs]:
+        sys.exit(f"unknown links: {' '.join(unknown)}; give them in alphabetical order")
+    tasks = [partial(runs[name], seed) for seed, name in enumerate(names, arguments.seed)]
+
+    failed_count = 0
+    with multiprocessing.Pool(arguments.jobs, initializer=logging.disable) as pool:
+        for name, outcome in zip(names, pool.imap(_simulate, tasks), strict=True):
+            failed_count += bool(outcome.problems)
+            verdict = "; ".join(outcome.problems[:PROBLEMS_SHOWN_MAX]) or "ok"
+            print(f"--links {name} --seed {outcome.plan.seed}: {verdict}", flush=True)
+            if arguments.trace:
+                print("\n".join(outcome.trace), flush=True)
+    print(f"{len(names)} runs, {failed_count} failed")
+    return 1 if failed_count else 0
 
 
 def run_seeds(arguments: argparse.Namespace) -> int:

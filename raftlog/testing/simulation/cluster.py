@@ -114,6 +114,10 @@ class SimulatedCluster:
     def bootstrap_ports(self) -> list[int]:
         return [broker_port for broker_port, _ in self._ports.values()]
 
+    def ports_of(self, node_id: int) -> tuple[int, int]:
+        """Return the ports of the node's broker and of its controller."""
+        return self._ports[node_id]
+
     @property
     def running(self) -> list[int]:
         return sorted(self._starting)

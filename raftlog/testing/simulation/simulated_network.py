@@ -23,6 +23,8 @@ FIRST_PORT: Final = 30000
 RETRANSMISSION_MS: Final = 200
 # TCP's user timeout: a connection that is cut off for this long breaks.
 SILENCE_MS_MAX: Final = 20_000
+CONNECT_PAUSES_S: Final = (1, 2, 4, 8, 5)  # TCP repeats an unanswered handshake until then.
+SLOW_PIECE_BYTES: Final = 8192  # On a link with a limited rate, data arrives in such pieces.
 WRITE_BUFFER_BYTES_HIGH: Final = 1 << 20
 WRITE_BUFFER_BYTES_LOW: Final = 1 << 18
 
@@ -44,6 +46,9 @@ class LinkQuality:
     delay_ms_min: float = 0.1
     delay_ms_max: float = 1.0
     loss: float = 0.0
+    bytes_per_s: float | None = None  # For each connection. None: no limit.
+    # A larger write stalls its connection for good, as a wrong MTU does.
+    write_bytes_max: int | None = None
 
 
 def _side_of(name: NodeName) -> NodeName:
@@ -64,6 +69,7 @@ class SimulatedNetwork:
         ] = {}
         self._next_port = FIRST_PORT
         self._cut: set[tuple[NodeName, NodeName]] = set()
+        self._blocked: set[tuple[NodeName, int]] = set()
         self._connections: dict[int, _Connection] = {}
         self._connection_count = 0
         # Called for each new connection, with the client's name and the server's protocol.
@@ -80,8 +86,20 @@ class SimulatedNetwork:
         """Let nothing from `source` reach `target` until `heal`. CLIENTS stands for all clients."""
         self._cut.add((source, target))
 
+    def block(self, source: NodeName, port: int) -> None:
+        """Silence the connections from `source` to one port, as a firewall does."""
+        self._blocked.add((source, port))
+
+    def unblock(self, source: NodeName, port: int) -> None:
+        self._blocked.discard((source, port))
+        self.join(self._cut)
+
+    def is_blocked(self, source: NodeName, port: int) -> bool:
+        return (source, port) in self._blocked
+
     def heal(self) -> None:
         """End all partitions."""
+        self._blocked.clear()
         self.join(())
 
     def join(self, cut: Iterable[tuple[NodeName, NodeName]]) -> None:
@@ -156,8 +174,12 @@ class SimulatedNetwork:
         if found is None:
             raise ConnectionRefusedError(f"nobody listens on simulated port {port}")
         target, accept, context = found
-        if self.is_cut(node, target) or self.is_cut(target, node):
-            await asyncio.sleep(SILENCE_MS_MAX / 1000)
+        for pause_s in CONNECT_PAUSES_S:
+            is_cut = self.is_cut(node, target) or self.is_cut(target, node)
+            if not is_cut and not self.is_blocked(node, port):
+                break
+            await asyncio.sleep(pause_s)
+        else:
             raise TimeoutError(f"no answer from simulated port {port}")
         await asyncio.sleep(self.delay_s(node, target) + self.delay_s(target, node))
         # The node may have stopped during the handshake, and may even have started again.
@@ -231,6 +253,7 @@ class _Connection:
         self.network = network
         self.number = number
         self.nodes = nodes
+        self._port = port
         self.is_stalled = False
         self.ends = (_Transport(self, 0, port), _Transport(self, 1, port))
 
@@ -245,11 +268,17 @@ class _Connection:
         client.connection_made(client_end)
         self.network.loop.call_soon(server.connection_made, server_end, context=server_end.context)
 
+    def quality(self, side: int) -> LinkQuality:
+        link = (self.nodes[side], self.nodes[1 - side])
+        return self.network.quality_of.get(link, self.network.quality)
+
     def delay_s(self, side: int) -> float:
         return self.network.delay_s(self.nodes[side], self.nodes[1 - side])
 
     def is_cut(self, side: int) -> bool:
-        return self.is_stalled or self.network.is_cut(self.nodes[side], self.nodes[1 - side])
+        if self.is_stalled or self.network.is_blocked(self.nodes[0], self._port):
+            return True
+        return self.network.is_cut(self.nodes[side], self.nodes[1 - side])
 
     def resume(self) -> None:
         for end in self.ends:
@@ -322,7 +351,14 @@ class _Transport(asyncio.Transport):
         if self._in_flight_bytes > WRITE_BUFFER_BYTES_HIGH and not self._writing_paused:
             self._writing_paused = True
             self._protocol.pause_writing()
-        self.send_or_hold(data)
+        quality = self._connection.quality(self._side)
+        if quality.write_bytes_max is not None and len(data) > quality.write_bytes_max:
+            self._connection.is_stalled = True
+        if quality.bytes_per_s is None:
+            self.send_or_hold(data)
+            return
+        for start in range(0, len(data), SLOW_PIECE_BYTES):
+            self.send_or_hold(data[start : start + SLOW_PIECE_BYTES])
 
     def send_or_hold(self, data: bytes | End) -> None:
         if self.held or self._connection.is_cut(self._side):
@@ -338,6 +374,9 @@ class _Transport(asyncio.Transport):
         arrival_s = max(
             self._last_arrival_s, self._loop.time() + self._connection.delay_s(self._side)
         )
+        bytes_per_s = self._connection.quality(self._side).bytes_per_s
+        if bytes_per_s is not None and isinstance(data, bytes):
+            arrival_s += len(data) / bytes_per_s
         self._last_arrival_s = arrival_s
         self._travelling.append(data)  # Keeps the order of data that arrives at the same moment.
         self._loop.call_at(

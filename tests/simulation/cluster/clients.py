@@ -122,6 +122,8 @@ class Client:
     Subclasses do the work. `process` is the client's name in the history.
     """
 
+    is_erratic = True  # At random, it gives up requests early, or changes its broker.
+
     def __init__(
         self,
         process: str,
@@ -157,6 +159,10 @@ class Client:
             self.tempo.calm_s(asyncio.get_running_loop().time()) if self.tempo is not None else 0.0
         )
         await asyncio.sleep(calm_s * self.rng.uniform(0.5, 1) + self.rng.uniform(1, ms_max) / 1000)
+
+    def strays(self, share: float) -> bool:
+        """Return True in this share of the calls, if the client is erratic."""
+        return self.is_erratic and self.rng.random() < share
 
     async def connection(self, port: int) -> PeerConnection:
         """Return an open connection to `port`. Raises PeerUnreachable."""
@@ -450,7 +456,7 @@ class Producer(Client):
         A plain producer tries once, so that it causes no duplicates.
         """
         loop = asyncio.get_running_loop()
-        gives_up_early = self.idempotent and self.rng.random() < GIVE_UP_SHARE
+        gives_up_early = self.idempotent and self.strays(GIVE_UP_SHARE)
         deadline_s = (
             loop.time()
             + (self.rng.randint(*GIVE_UP_MS) if gives_up_early else self.insist_ms) / 1000

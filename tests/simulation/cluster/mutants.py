@@ -61,6 +61,7 @@ from tests.simulation.cluster import (
     disk_mutants,  # noqa: F401 - registers its own bugs
     flush_mark_mutants,  # noqa: F401 - registers its own bugs
     full_disk_runs,  # noqa: F401 - registers its own bugs
+    link_mutants,  # noqa: F401 - registers its own bugs
     logged,
     machine_mutants,  # noqa: F401 - registers its own bugs
     mirror_mutants,  # noqa: F401 - registers its own bugs

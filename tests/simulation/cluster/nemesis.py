@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import math
 import random
 from collections.abc import Awaitable, Callable
@@ -58,6 +59,7 @@ HARMLESS: Final = frozenset(  # Faults in which no process ends.
         "clients cut off",
         "split",
         "flap",
+        "firewall",
         "slow link",
         "lossy",
         "reset connections",
@@ -99,6 +101,7 @@ class Nemesis(nemesis.Nemesis):
             "isolate": self._isolate,
             "silence one way": self._block_one_way,
             "flap": self._flap,
+            "firewall": self._close_ports,
             "reset connections": self._reset_connections,
             "pause": self._pause,
             "rolling restart": self._rolling_restart,
@@ -300,6 +303,22 @@ class Nemesis(nemesis.Nemesis):
             (fault.nodes[0], other) for other in self._cluster.node_ids if other != fault.nodes[0]
         ]
         await self._block_links(fault, links if fault.measure < 0.5 else reversed_links(links))
+
+    async def _close_ports(self, fault: Fault) -> None:
+        """Block a random half of the connections from and to one node."""
+        self._begin(fault)
+        rng = random.Random(fault.measure)
+        blocked = [
+            (source, port)
+            for source, target in itertools.permutations(self._cluster.node_ids, 2)
+            for port in self._cluster.ports_of(target)
+            if fault.nodes[0] in (source, target) and rng.random() < 0.5
+        ]
+        for source, port in blocked:
+            self._cluster.network.block(source, port)
+        await asyncio.sleep(fault.for_s)
+        for source, port in blocked:
+            self._cluster.network.unblock(source, port)
 
     async def _flap(self, fault: Fault) -> None:
         links = both_ways([fault.nodes])

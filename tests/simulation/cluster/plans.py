@@ -22,6 +22,9 @@ DISKS_FAIL_EVERY_S: Final = 15.0
 # Share of seeds in which a disk hangs, if the run is long enough for that.
 HANGS_SHARE: Final = 0.3
 HANG_S_MAX: Final = 20.0
+# Share of seeds in which a firewall closes some ports for long, if the run is long enough.
+FIREWALL_SHARE: Final = 0.3
+FIREWALL_S_MIN: Final = 15.0
 SHARING_SHARE: Final = 0.4  # Share of seeds with a share group.
 BACKOFF_SHARE: Final = 0.5  # Share of those whose group has a back-off.
 PERMISSIONS_SHARE: Final = 0.3  # Share of seeds in which ACLs count, and change.
@@ -132,6 +135,8 @@ def plan(seed: int, *, until_s: float = FAULTS_UNTIL_S, windows: bool = False) -
     drawn = with_disks(drawn) if random.Random(f"{seed} disks").random() < DISKS_SHARE else drawn
     if until_s >= HANG_S_MAX and random.Random(f"{seed} hangs").random() < HANGS_SHARE:
         drawn = with_hung_disks(drawn)
+    if until_s >= FAULTS_UNTIL_S and random.Random(f"{seed} firewall").random() < FIREWALL_SHARE:
+        drawn = with_firewall(drawn)
     return durable(drawn) if random.Random(f"{seed} durable").random() < DURABLE_SHARE else drawn
 
 
@@ -190,6 +195,20 @@ def with_hung_disks(drawn: Plan) -> Plan:
         )
     return replace(
         drawn, faults=tuple(sorted((*drawn.faults, *hangs), key=lambda fault: fault.at_s))
+    )
+
+
+def with_firewall(drawn: Plan) -> Plan:
+    """Return the plan with one long fault, in which some links of one node are broken."""
+    rng = random.Random(f"{drawn.seed} closed ports")
+    for_s = rng.uniform(FIREWALL_S_MIN, drawn.until_s)
+    at_s = rng.uniform(0, drawn.until_s - for_s)
+    node_id = rng.randint(1, drawn.nodes)
+    firewall = Fault(
+        round(at_s, 3), "firewall", round(for_s, 3), (node_id,), round(rng.random(), 6)
+    )
+    return replace(
+        drawn, faults=tuple(sorted((*drawn.faults, firewall), key=lambda fault: fault.at_s))
     )
 
 

@@ -43,7 +43,7 @@ class RackAwareConsumer(Consumer):
 
         The high watermark is the highest that any replica has returned.
         """
-        if self.rng.random() < BACK_TO_LEADER:
+        if self.strays(BACK_TO_LEADER):
             self._preferred = NO_REPLICA
         leader_port = await self.leader_port(self.topic, self.partition)
         port = self.port_of(self._preferred) or leader_port

@@ -101,6 +101,8 @@ class TransactionalProducer(Client):
     new epoch, here after every request without an answer. Version 2 needs no such care.
     """
 
+    timeout_ms = TIMEOUT_MS
+
     def __init__(self, *args: Any, transactional_id: str, is_old: bool) -> None:
         super().__init__(*args)
         self.transactional_id = transactional_id
@@ -188,7 +190,7 @@ class TransactionalProducer(Client):
         producer_id, epoch = self._producer or (-1, -1)
         fields = {
             "transactional_id": self.transactional_id,
-            "transaction_timeout": TIMEOUT_MS,
+            "transaction_timeout": self.timeout_ms,
             "producer_id": producer_id,
             "producer_epoch": epoch,
         }
@@ -297,7 +299,7 @@ class TransactionalProducer(Client):
             result = answer.responses[0].partition_responses[0]
             return result.error_code, result
 
-        if self.rng.random() < HELD_SHARE:
+        if self.strays(HELD_SHARE):
             self._unsure += 1
             self._held.append(asyncio.ensure_future(self._deliver_late(ask)))
             raise Aborted("the network holds the write back")
@@ -397,7 +399,7 @@ class TransactionalProducer(Client):
         `ask` returns the error code and the answer. Raises Aborted, also after a while, and Fenced.
         """
         loop = asyncio.get_running_loop()
-        gives_up_early = self.rng.random() < (
+        gives_up_early = self.strays(
             GIVE_UP_SHARE_OF_WRITES if api_key == ApiKey.PRODUCE else GIVE_UP_SHARE
         )
         deadline_s = (

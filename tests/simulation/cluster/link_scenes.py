@@ -1,0 +1,241 @@
+"""Scripted runs with default timeouts: harder faults of links, and events that are none."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from typing import Any, Final
+
+from raftlog.core.metadata.features import PROBES_FEATURE
+from raftlog.errors import ErrorCode
+from raftlog.protocol.batches import Record, encode_batch
+from raftlog.protocol.messages import ApiKey
+from raftlog.server.broker_role import BrokerRole
+from raftlog.testing.simulation.simulated_network import LinkQuality
+from tests.simulation.cluster import hung_disks
+from tests.simulation.cluster.checkers import Watch
+from tests.simulation.cluster.link_runs import (
+    LINKS,
+    NO_PAUSE_S_MAX,
+    PAUSE_S_MAX,
+    PORTS,
+    SECOND_PAUSE_S_MAX,
+    DefaultRun,
+)
+from tests.simulation.cluster.planting import around
+
+ISOLATED_A: Final = ("ab", "ba", "ac", "ca")
+OTHER: Final = "other"  # A topic that the clients and their checks do not use.
+
+
+class Scene(DefaultRun):
+    async def _create_other(self, *, replicas: int) -> None:
+        configs = {"segment.bytes": "100000000"}
+        await self._admin.create_topic(OTHER, partitions=3, replicas=replicas, configs=configs)
+        await asyncio.sleep(1)
+
+    def _led_by(self, role: str) -> int:
+        partitions = self._cluster.newest.topics[OTHER].partitions
+        return next(index for index, each in partitions.items() if each.leader == self._ids[role])
+
+    async def _write_other(self, role: str, partition: int, *, size_bytes: int = 1) -> ErrorCode:
+        """Write one record with acks=1."""
+        batch = encode_batch([Record(0, 1_700_000_000_000, None, bytes(size_bytes))])
+        data = [{"name": OTHER, "partition_data": [{"index": partition, "records": batch}]}]
+        port, _ = self._cluster.ports_of(self._ids[role])
+        response = await self._admin.ask(
+            port, ApiKey.PRODUCE, {"acks": 1, "timeout": 1000, "topic_data": data}
+        )
+        return response.responses[0].partition_responses[0].error_code
+
+    def _set_quality(self, role: str, quality: LinkQuality) -> None:
+        """Change the links between one node and the others."""
+        for link in itertools.permutations(self._ids.values(), 2):
+            if self._ids[role] in link:
+                self._cluster.network.quality_of[link] = quality
+
+
+class FlappingLink(Scene):
+    """The first failures cost seconds, and the later ones nothing."""
+
+    async def _strike(self) -> None:
+        for number in range(4):
+            self._block("brokers", ("ab", "ba"))
+            limit_s = PAUSE_S_MAX if number < 2 else NO_PAUSE_S_MAX
+            await self._observe("pause at each flap", for_s=6, pause_s_max=limit_s)
+            self._cluster.network.heal()
+            await self._observe("pause after the repair", for_s=7, pause_s_max=NO_PAUSE_S_MAX)
+
+        # The brokers that wait are needed at once if another link breaks.
+        self._block("brokers", ("ac", "ca", "bc", "cb"))
+        await self._observe("slow failover", for_s=12, pause_s_max=SECOND_PAUSE_S_MAX)
+        self._cluster.network.heal()
+
+
+class SecondFault(Scene):
+    """After a short fault, the controller is more patient with that machine."""
+
+    async def _strike(self) -> None:
+        for hold_s, limit_s in ((6, PAUSE_S_MAX), (14, SECOND_PAUSE_S_MAX)):
+            self._block("both", ISOLATED_A)
+            await self._observe("slow failover", for_s=hold_s, pause_s_max=limit_s)
+            await self._repair()
+
+
+class FiveNodes(Scene):
+    """Some links of one node break."""
+
+    nodes = 5
+
+    async def _strike(self) -> None:
+        rng = self._admin.rng
+        victim = rng.choice("ac")
+        links = [
+            link for link in map("".join, itertools.permutations("abcde", 2)) if victim in link
+        ]
+        self._block(rng.choice(list(PORTS)), rng.sample(links, rng.randint(1, len(links))))
+        await self._observe("slow failover", for_s=14, pause_s_max=PAUSE_S_MAX)
+        await self._repair()
+
+
+class LargePacketsLost(Scene):
+    """Heartbeats and handshakes pass, but records do not."""
+
+    async def _strike(self) -> None:
+        await self._create_other(replicas=3)
+        for link in itertools.permutations((self._ids["a"], self._ids["b"])):
+            self._cluster.network.quality_of[link] = LinkQuality(write_bytes_max=1400)
+        for role in "ab":
+            await self._write_other(role, self._led_by(role), size_bytes=5000)
+        await self._observe("slow failover", for_s=8, pause_s_max=PAUSE_S_MAX)
+        await self._observe("pause after the failover", for_s=12, pause_s_max=NO_PAUSE_S_MAX)
+        self._cluster.network.quality_of.clear()
+
+
+class SlowCatchUp(Scene):
+    """A follower returns over 1 Mbit/s, and one topic has a backlog of 24 s."""
+
+    async def _strike(self) -> None:
+        await self._create_other(replicas=3)
+        self._block("both", ISOLATED_A)
+        await asyncio.sleep(10)
+        for _ in range(30):
+            await self._write_other("c", self._led_by("c"), size_bytes=100_000)
+        self._set_quality("a", LinkQuality(bytes_per_s=125_000))
+        await self._repair()
+
+
+class UnreplicatedPartitions(Scene):
+    async def _strike(self) -> None:
+        await self._create_other(replicas=1)
+        partition = self._led_by("a")
+        for ports in ("brokers", "controllers"):
+            self._block(ports, ISOLATED_A)
+            await asyncio.sleep(PAUSE_S_MAX)
+            if code := await self._write_other("a", partition):
+                self._report("unreplicated partition refused", f"{code.name} without the {ports}")
+        self._cluster.network.heal()
+
+
+class LostQuorum(Scene):
+    async def _strike(self) -> None:
+        self._block("controllers", LINKS)
+        await self._observe("pause without a quorum", for_s=12, pause_s_max=NO_PAUSE_S_MAX)
+        self._cluster.network.heal()
+
+
+class LastSurvivor(Scene):
+    async def _strike(self) -> None:
+        await self._create_other(replicas=3)
+        await asyncio.gather(*(self._cluster.kill(self._ids[role]) for role in "bc"))
+        await asyncio.sleep(8)
+        if code := await self._write_other("a", self._led_by("a")):
+            self._report("last survivor refuses", code.name)
+        for role in "bc":
+            self._cluster.start(self._ids[role])
+
+
+class SlowButWorking(Scene):
+    """Packet loss with delay, a saturated link, and a laptop that sleeps."""
+
+    async def _strike(self) -> None:
+        cluster = self._cluster
+        await self._create_other(replicas=3)
+        with self._without_failover():
+            self._set_quality("a", LinkQuality(40, 45, loss=0.1))
+            await asyncio.sleep(15)
+
+            self._set_quality("a", LinkQuality(bytes_per_s=100_000))
+            await self._write_other("a", self._led_by("a"), size_bytes=800_000)
+            await asyncio.sleep(10)
+
+            cluster.network.quality_of.clear()
+            resumes = [cluster.pause(node_id) for node_id in cluster.node_ids]
+            await asyncio.sleep(20)
+            for resume in resumes:
+                resume()
+            await asyncio.sleep(5)
+
+
+class SlowFlushes(Scene):
+    settings = (*Scene.settings, ("log.flush.interval.messages", "1"))
+
+    async def _strike(self) -> None:
+        def delay(path: str) -> Any:
+            return asyncio.sleep(0 if "probe" in path or "__cluster_metadata" in path else 5)
+
+        with self._without_failover(), hung_disks.delayed(self._cluster, self._ids["a"], delay):
+            await asyncio.sleep(15)
+
+
+class RaisedSessionTimeout(Scene):
+    settings = (*Scene.settings, ("broker.session.timeout.ms", "15000"))
+
+    async def _strike(self) -> None:
+        await self._create_other(replicas=3)
+        for ports in ("brokers", "both"):
+            with self._without_failover():
+                self._block(ports, ISOLATED_A)
+                await asyncio.sleep(10)
+                if code := await self._write_other("a", self._led_by("a")):
+                    self._report("needless failover", code.name)
+                await self._repair(pause_s_max=PAUSE_S_MAX)
+
+
+class OlderBrokers(Scene):
+    """Brokers that answer no probes keep the time that a lagging follower has."""
+
+    async def _run_cluster(self, watch: Watch) -> None:
+        def without_probes(right: Any, role: BrokerRole) -> dict[str, Any]:
+            return {name: each for name, each in right(role).items() if name != PROBES_FEATURE}
+
+        with around(BrokerRole, "_features", without_probes):
+            await super()._run_cluster(watch)
+
+    async def _strike(self) -> None:
+        with self._without_failover():
+            self._block("brokers", ("ab", "ba"))
+            await asyncio.sleep(15)
+        self._cluster.network.heal()
+
+
+SCENES: Final = tuple(Scene.__subclasses__())
+
+
+class LostEarlyAcks(Scene):
+    """A leader acknowledges records with acks=1 before and just after it is cut off."""
+
+    lost_count = 5
+
+    async def _strike(self) -> None:
+        await self._create_other(replicas=3)
+        partition = self._led_by("a")
+        await self._write_other("a", partition)
+        await asyncio.sleep(1)
+        self._block("both", ISOLATED_A)
+        for _ in range(self.lost_count):
+            await self._write_other("a", partition)
+        await asyncio.sleep(4)
+        if not await self._write_other("a", partition):
+            self._report("isolated leader acknowledges", "after 4 s")
+        self._cluster.network.heal()
