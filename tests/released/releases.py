@@ -13,7 +13,16 @@ import pytest
 
 REPOSITORY = Path(__file__).parents[2]
 # The oldest is first.
-RELEASES = ("c3a7cdd", "e174a637", "1d87fa5f", "775b18c8", "f83c3945", "00de4eea", "cb729b94")
+RELEASES = (
+    "c3a7cdd",
+    "e174a637",
+    "1d87fa5f",
+    "775b18c8",
+    "f83c3945",
+    "00de4eea",
+    "cb729b94",
+    "2c63935d",
+)
 
 
 def python_of(release: str, folder: Path) -> Path:

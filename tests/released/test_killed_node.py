@@ -1,6 +1,6 @@
-"""The killed node of cb729b94 opens whole, and its queries, sink and ordered queue continue.
+"""The killed node of a release opens whole, and its queries, sink and ordered queue continue.
 
-It has what that release began to store: a live journal, accepted gaps, a view, changed queries, and
+It has what cb729b94 began to store: a live journal, accepted gaps, a view, changed queries, and
 the dead letters of an ordered worker. `expected.json` has what was in it. The tests change the
 cluster, and run in this order.
 """
@@ -25,8 +25,8 @@ import raftlog
 from raftlog.local.ports import free_ports
 from tests.in_process import outcome_of
 
-PACKED = Path(__file__).with_name("killed") / "cb729b94.tar.zst"
-FORMER_PORT = 24300
+KILLED = Path(__file__).with_name("killed")
+FORMER_PORTS = {"data-cb729b94": 24300, "data-2c63935d": 21500}
 FIRST_DAY_S = 1_797_980_400  # Midnight in Berlin.
 CLICKS_PER_DAY = 12
 LATE_CLICK = 100  # It belongs to the first day.
@@ -39,13 +39,21 @@ pytestmark = pytest.mark.long
 
 def opened(directory: Path) -> AbstractContextManager[Running]:
     ports = list(free_ports(PORTS_PER_NODE))
-    relocate(directory, ("main/node-1/server.properties",), FORMER_PORT, ports)
+    relocate(directory, ("main/node-1/server.properties",), FORMER_PORTS[directory.name], ports)
     return started(directory, "main", ports[0])
 
 
+# CI has the last release. The earlier one runs with `--soak`.
+@pytest.fixture(
+    scope="module", params=[pytest.param("cb729b94", marks=pytest.mark.soak), "2c63935d"]
+)
+def packed(request: pytest.FixtureRequest) -> Path:
+    return KILLED / f"{request.param}.tar.zst"
+
+
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    directory = unpack(PACKED, tmp_path_factory.mktemp("stored"))
+def cluster(packed: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
+    directory = unpack(packed, tmp_path_factory.mktemp("stored"))
     with chdir(directory), opened(directory) as running:
         yield running
 
@@ -74,8 +82,10 @@ def notes_of(cluster: Running, *job: str) -> str:
     return outcome_of("-b", cluster.server, "--timeout", "60", *job, "--until-end")[2]
 
 
-def test_the_journal_has_what_a_power_cut_takes_from_a_segment(tmp_path: Path) -> None:
-    directory = unpack(PACKED, tmp_path)
+def test_the_journal_has_what_a_power_cut_takes_from_a_segment(
+    packed: Path, tmp_path: Path
+) -> None:
+    directory = unpack(packed, tmp_path)
     (segment,) = directory.glob("main/node-1/data/ledger-0/*.log")
     os.truncate(segment, json.loads((directory / "expected.json").read_bytes())["flushed"])
     with opened(directory) as running:

@@ -3,7 +3,7 @@
 `results/COMMIT.jsonl` has what a release itself printed. Record a new release, or all of them after
 a change to `results/commands.toml`:
 
-    python tests/released/test_results.py COMMIT...
+    PYTHONPATH=. python tests/released/test_results.py COMMIT...
 """
 
 from __future__ import annotations
