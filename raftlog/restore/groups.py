@@ -145,6 +145,7 @@ def restore_groups(
     archived |= dict.fromkeys(key for key in last if key not in archived)
 
     by_name = {(name.topic, name.partition): log for name, log in logs.items()}
+    topic_ids = {name.topic: name.topic_id for name in logs}
     values: dict[ValueKey, Struct] = {}
     moved: list[MovedGroup] = []
     for (kind, key), value in archived.items():
@@ -156,6 +157,7 @@ def restore_groups(
             if value is not None and value.offset > 0 and (key.topic, key.partition) in unwritten:
                 # The coordinator had not yet removed the offsets of a deleted topic with this name.
                 chosen = EarlierOffset(None, "recreated")
+            chosen = _unless_stale(chosen, topic_ids[key.topic])
             values[kind, key], move = _offset(
                 key, chosen, last.get((kind, key)), log, now_ms=now_ms
             )
@@ -170,7 +172,7 @@ def restore_groups(
             values[kind, key] = value
     for key, value in chain.from_iterable(each.items() for each in undeleted.values()):
         if (log := by_name.get((key.topic, key.partition))) is not None:
-            chosen = EarlierOffset(value, "moment")
+            chosen = _unless_stale(EarlierOffset(value, "moment"), topic_ids[key.topic])
             values[OffsetKey, key], move = _offset(key, chosen, None, log, now_ms=now_ms)
             if move.offset != move.former_offset:
                 moved.append(move)
@@ -205,6 +207,13 @@ def newest_values(backup: BackupBatches) -> dict[ValueKey, Struct]:
         (type(record.key), record.key): record.value for record in records if record is not None
     }
     return {key: value for key, value in values.items() if value is not None}
+
+
+def _unless_stale(chosen: EarlierOffset, topic_id: TopicId) -> EarlierOffset:
+    """Begin at the start instead of an offset in another topic of the same name."""
+    if chosen.value is None or chosen.value.belongs_to(topic_id):
+        return chosen
+    return EarlierOffset(None, "recreated")
 
 
 def _offset(

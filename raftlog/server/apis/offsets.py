@@ -20,6 +20,7 @@ from raftlog.core.coordinators.groups.offsets import (
     DEFAULT_RETENTION_MS,
     CommitRequest,
     TopicOffset,
+    topic_ids_of,
 )
 from raftlog.core.coordinators.groups.records import OffsetValue
 from raftlog.core.coordinators.shard import Outcome
@@ -92,6 +93,7 @@ class OffsetHandlers:
                 offsets=offsets,
                 retention_ms=request.retention_time if version < 5 else DEFAULT_RETENTION_MS,
                 version=version,
+                topic_ids=topic_ids_of((each.topic for each in offsets), self._metadata.image),
             )
             return self._coordinators.decide(
                 group_id,
@@ -141,6 +143,7 @@ class OffsetHandlers:
                 generation=request.generation_id,
                 offsets=offsets,
                 knows_member_errors=version >= TXN_BY_ID_FROM,
+                topic_ids=topic_ids_of((each.topic for each in offsets), self._metadata.image),
             )
             try:
                 return await self._coordinators.decide(
@@ -264,7 +267,7 @@ class OffsetHandlers:
                 # An empty decision waits for the commits that are still being written.
                 await self._coordinators.decide(group_id, lambda shard, context: Outcome(None))
             shard = self._coordinators.shard(group_id)
-            stored = shard.fetch(group_id, member_id=member_id, epoch=epoch)
+            stored = shard.fetch(group_id, self._metadata.image, member_id=member_id, epoch=epoch)
         except ApiError as error:
             return {"group_id": group_id, "topics": (), "error_code": error.code}
         pending = shard.offsets.pending.of_group(group_id) if require_stable else ()

@@ -293,7 +293,7 @@ def group_records() -> list[CoordinatorRecord]:
         (TargetMemberKey("grp", "m-1"), TargetMemberValue({topic: frozenset({0, 1})})),
         (CurrentAssignmentKey("grp", "m-1"), current),
         (RegexKey("grp", "c.*"), ResolvedRegex(frozenset({"c1", "c2"}), 99, T0)),
-        (OffsetKey("grp", "a", 0), OffsetValue(42, 3, "note", T0)),
+        (OffsetKey("grp", "a", 0), OffsetValue(42, 3, "note", T0, topic_id=topic)),
         (CurrentAssignmentKey("grp", "m-1"), None),
     ]
     return [CoordinatorRecord(key, value) for key, value in pairs]
@@ -364,6 +364,7 @@ def test_kafka_reads_the_records_of_consumer_groups(tmp_path: Path) -> None:
     ]
     assert values[6] == {"topics": ["c1", "c2"], "version": 99, "timestamp": T0}
     assert values[7]["offset"] == 42
+    assert values[7]["topicId"] == owned[0]["topicId"]
     assert values[8] is None
 
 

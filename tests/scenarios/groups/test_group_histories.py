@@ -31,6 +31,7 @@ class History:
         self.world = World(
             group_max_size=self.random.choice((3, 1000)), group_initial_rebalance_delay_ms=delay_ms
         )
+        self.world.set_topics({"t": 1})
         self.static = {name for name in NAMES if self.random.random() < 0.3}
         self.waiting: set[str] = set()  # Members that wait for a response.
         self.alive = set(NAMES)

@@ -202,7 +202,10 @@ class Transcript:
         """Fetch offsets as a member."""
         try:
             self.world.shard.fetch(
-                GROUP, member_id=options.get("member"), epoch=int(options.get("epoch", -1))
+                GROUP,
+                self.world.image,
+                member_id=options.get("member"),
+                epoch=int(options.get("epoch", -1)),
             )
         except ApiError as error:
             return [f"fetch {error.code.name}"]

@@ -67,6 +67,7 @@ from tests.simulation.cluster import (
     mirror_mutants,  # noqa: F401 - registers its own bugs
     overload_mutants,  # noqa: F401 - registers its own bugs
     permission_mutants,  # noqa: F401 - registers its own bugs
+    recreation_runs,  # noqa: F401 - registers its own bugs
     shared_disk_mutants,  # noqa: F401 - registers its own bugs
     sharing_mutants,  # noqa: F401 - registers its own bugs
     standby_mutants,  # noqa: F401 - registers its own bugs

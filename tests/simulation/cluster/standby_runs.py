@@ -62,7 +62,7 @@ class UncleanRun(Run):
                 member_id="",
                 group_instance_id=None,
                 generation=-1,
-                offsets=(TopicOffset("t", number, 1, -1, ""),),
+                offsets=(TopicOffset(GROUP_METADATA_TOPIC, number, 1, -1, ""),),
             )
             groups = self._cluster.nodes[node_id].broker.coordinators
             await groups.decide(

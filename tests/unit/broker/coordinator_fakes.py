@@ -242,8 +242,10 @@ def image(
         topic_id=TOPIC_ID,
         partitions=dict.fromkeys(range(PARTITIONS), partition),
     )
-    topics: Any = PersistentMap({GROUP_METADATA_TOPIC: named} if topic else {})
-    names: Any = PersistentMap({TOPIC_ID: GROUP_METADATA_TOPIC} if topic else {})
+    read = Topic(name="t", topic_id=uuid.UUID(int=499), partitions={0: partition})
+    existing = (named, read) if topic else ()
+    topics: Any = PersistentMap({each.name: each for each in existing})
+    names: Any = PersistentMap({each.topic_id: each.name for each in existing})
     return msgspec.structs.replace(
         MetadataImage(),
         brokers={i: broker(i) for i in range(1, brokers + 1)},
@@ -397,7 +399,9 @@ class Broker1:
     ) -> Mapping[tuple[str, int], OffsetValue]:
         if require_stable:
             await self.groups.decide(GROUP, lambda shard, context: Outcome(None))
-        return self.groups.shard(GROUP).fetch(GROUP, member_id=member_id, epoch=member_epoch)
+        return self.groups.shard(GROUP).fetch(
+            GROUP, self.metadata.image, member_id=member_id, epoch=member_epoch
+        )
 
     async def delete_offsets(self, partitions: Sequence[tuple[str, int]]) -> list[ErrorCode]:
         return await self.groups.decide(

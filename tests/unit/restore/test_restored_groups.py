@@ -14,6 +14,7 @@ from raftlog.core.coordinators.groups.share import records as share_group
 from raftlog.core.coordinators.groups.streams import records as streams
 from raftlog.core.coordinators.share import records as share
 from raftlog.core.coordinators.share.batches import StateBatch
+from raftlog.ids import TopicId
 from raftlog.protocol.batches import Record, decode_records, encode_batch
 from raftlog.protocol.control_records import encode_end_marker
 from raftlog.restore.deleted_offsets import offsets_at_deletion
@@ -85,6 +86,16 @@ def test_groups_keep_their_types_and_offsets_and_lose_their_members() -> None:
     for name, group in shard.groups.items():
         assert shard.offsets.of_group(name) == {("orders", 0): OffsetValue(10, 3, "note", NOW_MS)}
         assert group.offset_expiry_base_ms(NOW_MS) == NOW_MS
+
+
+def test_an_offset_of_another_topic_id_is_not_restored() -> None:
+    commits = (
+        batch(OffsetKey("g", "orders", number), OffsetValue(10, 3, "", 5, topic_id=topic_id))
+        for number, topic_id in enumerate((ORDERS, TopicId(int=ORDERS.int + 1)))
+    )
+    groups = restore_groups([GroupLog(log(*commits))], [], ENDS, now_ms=NOW_MS)
+    assert [each.offset for each in loaded(groups).offsets.of_group("g").values()] == [10, 0]
+    assert [each.reason for each in groups.moved_groups] == ["recreated"]
 
 
 def test_no_offset_is_past_the_end_or_on_a_missing_partition() -> None:

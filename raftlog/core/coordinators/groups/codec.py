@@ -7,6 +7,7 @@ int16 version and its fields. A record without a value is a tombstone.
 from __future__ import annotations
 
 import struct
+from functools import lru_cache
 from typing import Final
 
 from msgspec import Struct
@@ -16,6 +17,7 @@ from raftlog.core.coordinators.groups.records import (
     EXPIRING_OFFSET_VERSION,
     NO_TIMESTAMP_MS,
     OFFSET_RECORDS,
+    TOPIC_ID_OFFSET_VERSION,
     CoordinatorRecord,
     Key,
     OffsetKey,
@@ -23,6 +25,7 @@ from raftlog.core.coordinators.groups.records import (
 )
 from raftlog.core.coordinators.groups.types import GROUP_TYPES
 from raftlog.errors import InvalidRecord
+from raftlog.ids import NO_UUID, TopicId
 from raftlog.protocol.declarations import Layout
 from raftlog.protocol.primitives import INT16, UNREADABLE
 
@@ -38,6 +41,11 @@ _BY_CLASS: Final = {
 _KEYS: Final = {kind.number: Layout(kind.key, 0, flexible=False) for kind in _KINDS}
 _KEY_START: Final = struct.Struct(">hH")  # The kind, and the length of the group id.
 _PLAIN_OFFSET: Final = struct.Struct(">hqihq")  # A value of version 3 with empty metadata.
+# The same in version 4. The last bytes before the topic id say: one tagged field, tag 0, 16 bytes.
+_OFFSET_WITH_ID: Final = struct.Struct(">hqiBq3s16s")
+_ONLY_TOPIC_ID: Final = b"\1\0\x10"
+_EMPTY_STRING: Final = 1  # In a flexible version, lengths count from 1.
+_CACHED_IDS_MAX: Final = 10_000
 # How a value of version 3 begins if the group's protocol type is "consumer".
 _EMPTY_GROUP_START: Final = b"\0\3\0\x08consumer"
 _EMPTY_GROUP: Final = struct.Struct(f">{len(_EMPTY_GROUP_START)}sihhqi")
@@ -56,8 +64,22 @@ def encode_key(key: Key) -> bytes:
 
 def encode_value(value: Struct) -> bytes:
     kind = _BY_CLASS[type(value)]
-    is_expiring = isinstance(value, OffsetValue) and value.expire_timestamp_ms != NO_TIMESTAMP_MS
-    version = EXPIRING_OFFSET_VERSION if is_expiring else kind.written
+    version = kind.written
+    if isinstance(value, OffsetValue):
+        if value.expire_timestamp_ms != NO_TIMESTAMP_MS:
+            version = EXPIRING_OFFSET_VERSION
+        elif value.topic_id.int:
+            version = TOPIC_ID_OFFSET_VERSION
+            if not value.metadata:
+                return _OFFSET_WITH_ID.pack(
+                    version,
+                    value.offset,
+                    value.leader_epoch,
+                    _EMPTY_STRING,
+                    value.commit_timestamp_ms,
+                    _ONLY_TOPIC_ID,
+                    value.topic_id.bytes,
+                )
     out = bytearray(INT16.pack(version))
     kind.values[version].write(out, value)
     return bytes(out)
@@ -70,7 +92,7 @@ def decode(key: bytes, value: bytes | None) -> CoordinatorRecord | None:
     """
     try:
         # Two fast paths for the most common records. Their values have a fixed size.
-        if value is not None and len(value) == _PLAIN_OFFSET.size:
+        if value is not None and len(value) in (_OFFSET_WITH_ID.size, _PLAIN_OFFSET.size):
             record = _plain_offset(key, value)
             if record is not None:
                 return record
@@ -99,8 +121,16 @@ def _plain_offset(key: bytes, value: bytes) -> CoordinatorRecord | None:
 
     Most records are of this kind, and this takes a third of the time of the general decoder.
     """
-    version, offset, leader_epoch, metadata_bytes, timestamp_ms = _PLAIN_OFFSET.unpack(value)
-    if version != 3 or metadata_bytes or not _KEY_START.size < len(key) < 2**15:
+    if len(value) == _PLAIN_OFFSET.size:
+        version, offset, leader_epoch, length, timestamp_ms = _PLAIN_OFFSET.unpack(value)
+        is_plain = version == 3 and not length
+        raw_id = None
+    else:
+        version, offset, leader_epoch, length, timestamp_ms, tags, raw_id = _OFFSET_WITH_ID.unpack(
+            value
+        )
+        is_plain = version == 4 and length == _EMPTY_STRING and tags == _ONLY_TOPIC_ID
+    if not is_plain or not _KEY_START.size < len(key) < 2**15:
         return None
 
     # The key has its kind (2 bytes), the group id and the topic (each after a length of 2 bytes),
@@ -115,7 +145,16 @@ def _plain_offset(key: bytes, value: bytes) -> CoordinatorRecord | None:
         key[topic_start:-4].decode(),
         int.from_bytes(key[-4:], signed=True),
     )
-    return CoordinatorRecord(offset_key, OffsetValue(offset, leader_epoch, "", timestamp_ms))
+    topic_id = NO_UUID if raw_id is None else _topic_id(raw_id)
+    return CoordinatorRecord(
+        offset_key, OffsetValue(offset, leader_epoch, "", timestamp_ms, NO_TIMESTAMP_MS, topic_id)
+    )
+
+
+@lru_cache(_CACHED_IDS_MAX)
+def _topic_id(raw: bytes) -> TopicId:
+    """Let the offsets of a topic share one object, which is larger than an offset."""
+    return TopicId(bytes=raw)
 
 
 def _empty_group(key: bytes, value: bytes) -> CoordinatorRecord | None:

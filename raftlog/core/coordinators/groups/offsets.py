@@ -3,12 +3,16 @@
 An offset that is committed in a transaction stays pending until the transaction ends. Of two
 commits for a partition, the one that is later in the log wins, whichever transaction ends first. An
 offset never expires while a commit for it is pending, or while its group subscribes to the topic.
+
+An offset belongs to one topic id. It is stale once that topic is deleted: no client gets it, even
+before its tombstone is written. An offset without an id belongs to the topic that has its name.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Final, NamedTuple, Protocol
 
 from msgspec import Struct
@@ -24,7 +28,14 @@ from raftlog.core.coordinators.groups.records import (
 from raftlog.core.coordinators.shard import TurnContext
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import ErrorCode
-from raftlog.ids import OFFSETS_RETENTION_MINUTES_NEW, Offset, ProducerId, TopicId, is_throwaway
+from raftlog.ids import (
+    NO_UUID,
+    OFFSETS_RETENTION_MINUTES_NEW,
+    Offset,
+    ProducerId,
+    TopicId,
+    is_throwaway,
+)
 
 # Members of the consumer protocol need at least this version of OffsetCommit.
 MEMBER_EPOCHS_FROM: Final = 9
@@ -47,6 +58,12 @@ class TopicOffset(NamedTuple):
     metadata: str
 
 
+def topic_ids_of(names: Iterable[str], image: MetadataImage) -> dict[str, TopicId]:
+    """Return the id of each topic, or NO_UUID if it does not exist."""
+    topics = {name: image.topics.get(name) for name in set(names)}
+    return {name: NO_UUID if topic is None else topic.topic_id for name, topic in topics.items()}
+
+
 class CommitRequest(Struct, frozen=True, kw_only=True):
     """OffsetCommit by a member, or with generation -1 by a consumer that is not a member."""
 
@@ -58,6 +75,8 @@ class CommitRequest(Struct, frozen=True, kw_only=True):
     version: int = 9  # The version of the OffsetCommit request.
     # True if the client of a transaction knows the errors of OffsetCommit.
     knows_member_errors: bool = False
+    # The topics when the request arrived. One may be created again before the request is decided.
+    topic_ids: Mapping[str, TopicId] = {}
 
     @property
     def names_no_member(self) -> bool:
@@ -81,11 +100,20 @@ class CommitRequest(Struct, frozen=True, kw_only=True):
             expire_ms = now_ms + self.retention_ms
         records: list[CoordinatorRecord] = []
         codes: list[ErrorCode] = []
+        ids = topic_ids_of((item.topic for item in self.offsets), context.image)
+        deleted = {name for name, topic_id in self.topic_ids.items() if ids[name] != topic_id}
         for item in self.offsets:
+            if item.topic in deleted:
+                codes.append(ErrorCode.unknown_topic_or_partition)
+                continue
             if len(item.metadata) > context.settings.offset_metadata_max_bytes:
                 codes.append(ErrorCode.offset_metadata_too_large)
                 continue
-            value = OffsetValue(item.offset, item.leader_epoch, item.metadata, now_ms, expire_ms)
+            # No version of the record has both an expiry and an id.
+            topic_id = ids[item.topic] if expire_ms == NO_TIMESTAMP_MS else NO_UUID
+            value = OffsetValue(
+                item.offset, item.leader_epoch, item.metadata, now_ms, expire_ms, topic_id
+            )
             records.append(
                 CoordinatorRecord(OffsetKey(group_id, item.topic, item.partition), value)
             )
@@ -122,6 +150,32 @@ class Offsets:
 
     def of_group(self, group_id: str) -> Mapping[tuple[str, int], OffsetValue]:
         return self._stored.get(group_id, {})
+
+    def with_pending(self, group_id: str) -> Iterable[tuple[tuple[str, int], OffsetValue]]:
+        """Return all offsets of a group, each after its topic and partition."""
+        return chain(self.of_group(group_id).items(), self.pending.values_of(group_id))
+
+    def valid(self, group_id: str, image: MetadataImage) -> dict[tuple[str, int], OffsetValue]:
+        """Return a group's offsets, without those whose topic id is no longer in `image`."""
+        stored = self.of_group(group_id)
+        ids = topic_ids_of((topic for topic, _ in stored), image)
+        return {place: value for place, value in stored.items() if value.belongs_to(ids[place[0]])}
+
+    def stale(
+        self, group_id: str, image: MetadataImage, deleted: Collection[str] = ()
+    ) -> list[CoordinatorRecord]:
+        """Return tombstones for a group's offsets on deleted topics, pending ones included.
+
+        `deleted` has names, and decides only about the offsets without an id.
+        """
+        places = self.places(group_id)
+        ids = topic_ids_of((topic for topic, _ in places), image)
+        # A tombstone removes all offsets of a partition, so one that is valid keeps the others.
+        for place, value in self.with_pending(group_id):
+            topic, _ = place
+            if value.belongs_to(ids[topic]) and (value.topic_id.int or topic not in deleted):
+                places.discard(place)
+        return _tombstones(group_id, places)
 
     def places(self, group_id: str) -> set[tuple[str, int]]:
         """Return the topics and partitions of a group's offsets, pending ones included."""
@@ -169,14 +223,9 @@ class Offsets:
         """Free the memory of a group's offsets."""
         self._stored.pop(group_id, None)
 
-    def tombstones(
-        self, group_id: str, topics: frozenset[str] | None = None
-    ) -> list[CoordinatorRecord]:
-        """Return tombstones for the group's offsets on `topics`, or on all topics for None."""
-        places = self.places(group_id)
-        if topics is not None:
-            places = {(topic, partition) for topic, partition in places if topic in topics}
-        return _tombstones(group_id, places)
+    def tombstones(self, group_id: str) -> list[CoordinatorRecord]:
+        """Return tombstones for all offsets of a group."""
+        return _tombstones(group_id, self.places(group_id))
 
     def delete(
         self, group: OffsetsOwner, partitions: Sequence[tuple[str, int]]

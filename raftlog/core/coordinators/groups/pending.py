@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from raftlog.core.coordinators.groups.records import OffsetKey, OffsetValue
@@ -36,6 +36,13 @@ class PendingOffsets:
     def of_group(self, group_id: str) -> Collection[tuple[str, int]]:
         """Return the topics and partitions that have a pending offset."""
         return self._stored.get(group_id, {}).keys()
+
+    def values_of(self, group_id: str) -> Iterator[tuple[tuple[str, int], OffsetValue]]:
+        """Yield the offsets that may still become valid, each after its topic and partition."""
+        for place, by_producer in self._stored.get(group_id, {}).items():
+            for pending in by_producer.values():
+                if pending.value is not None:
+                    yield place, pending.value
 
     def add(self, producer_id: ProducerId, key: OffsetKey, pending: PendingOffset) -> None:
         places = self._stored.setdefault(key.group_id, {})

@@ -2,8 +2,8 @@
 
 Keys and values are Kafka's, byte for byte.
 
-Offsets are written as value version 3 (1 if the client chose the retention), as Kafka 4 does.
-Versions 0 to 4 are read.
+Offsets are written as value version 4, which has their topic id, as in Kafka 4.4. One without
+an id has version 3, or 1 if the client chose the retention. All releases read versions 0 to 4.
 Source: group-coordinator/src/main/resources/common/message/OffsetCommit{Key,Value}.json
 """
 
@@ -14,7 +14,8 @@ from typing import Annotated, Any, Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
-from raftlog.protocol.declarations import Int32, Int64, Layout, String, Versions
+from raftlog.ids import NO_UUID, TopicId
+from raftlog.protocol.declarations import Int32, Int64, Layout, String, Uuid, Versions
 
 NO_TIMESTAMP_MS: Final = -1
 
@@ -75,7 +76,8 @@ class OffsetKey(NamedTuple):
 class OffsetValue(Struct, frozen=True, gc=False):
     """A committed offset.
 
-    `expire_timestamp_ms` is -1 unless the client chose a retention (OffsetCommit v2-4).
+    `expire_timestamp_ms` is -1 unless the client chose a retention (OffsetCommit v2-4). Such an
+    offset has no `topic_id`, nor has one that was written by 0.6.0 or an older Kafka.
     """
 
     offset: Int64
@@ -83,7 +85,13 @@ class OffsetValue(Struct, frozen=True, gc=False):
     metadata: String
     commit_timestamp_ms: Int64
     expire_timestamp_ms: Annotated[Int64, Versions(since=1, until=1)] = NO_TIMESTAMP_MS
+    topic_id: Annotated[Uuid, Versions(since=4, tag=0)] = NO_UUID
+
+    def belongs_to(self, topic_id: TopicId) -> bool:
+        """False if the offset was committed for another topic of the same name."""
+        return self.topic_id.int in (0, topic_id.int)
 
 
 EXPIRING_OFFSET_VERSION: Final = 1  # The only one that has `expire_timestamp_ms`.
+TOPIC_ID_OFFSET_VERSION: Final = 4
 OFFSET_RECORDS: Final = (RecordKind(1, OffsetKey, versions_of(OffsetValue), written=3),)

@@ -27,7 +27,7 @@ from raftlog.core.coordinators.groups.pending import PendingOffset
 from raftlog.core.coordinators.groups.records import CoordinatorRecord, OffsetKey, OffsetValue
 from raftlog.core.coordinators.groups.types import GROUP_TYPES
 from raftlog.core.coordinators.shard import Outcome, TurnContext
-from raftlog.core.metadata.image import MetadataDelta
+from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.errors import (
     ErrorCode,
     GroupIdNotFound,
@@ -61,7 +61,7 @@ class GroupShard:
         self.retention_checks_ms: dict[GroupId, int] = {}
         # The metadata offset of the last creation or deletion of a topic.
         self.topics_version: Offset = 0
-        # The deleted topics on which each group may still have offsets.
+        # The groups that may have stale offsets, with the names of topics known to be deleted.
         self._deleted_topics: dict[GroupId, frozenset[TopicName]] = {}
         self._topics: Collection[TopicName] = ()  # All topics of the cluster.
 
@@ -131,7 +131,23 @@ class GroupShard:
             if group is not None:
                 _decisions(group, context).begin()
             self._schedule_retention_check(group_id, context)
+            self._mark_missed_deletions(group_id, context.image)
             yield group_id
+
+    def _mark_missed_deletions(self, group_id: GroupId, image: MetadataImage) -> None:
+        """Find the topics that were deleted while the group had no coordinator.
+
+        The image is at least as new as this election, and therefore as new as every record.
+        """
+        missing = set()
+        is_replaced = False
+        for (name, _), value in self.offsets.with_pending(group_id):
+            if (topic := image.topics.get(name)) is None:
+                missing.add(name)
+            elif not value.belongs_to(topic.topic_id):
+                is_replaced = True
+        if missing or is_replaced:
+            self._deleted_topics[group_id] = frozenset(missing)
 
     def metadata_changed(self, delta: MetadataDelta, context: TurnContext) -> Iterator[GroupId]:
         """Tell the groups about changed topics, and mark offsets on deleted ones for `expire`."""
@@ -178,13 +194,15 @@ class GroupShard:
         """
         topics = self._deleted_topics.get(group_id)
         if topics is not None:
-            if records := self.offsets.tombstones(group_id, topics):
+            if records := self.offsets.stale(group_id, context.image, topics):
                 return Outcome("", records)
             # Remove the mark only when no such offset is left, so that a failed write is retried.
             del self._deleted_topics[group_id]
         if self.retention_checks_ms.get(group_id, 0) <= context.now.monotonic_ms:
             self._schedule_retention_check(group_id, context)
-            if records := self._past_retention(group_id, context):
+            # A commit may have been on its way to the log when its topic was deleted.
+            stale = self.offsets.stale(group_id, context.image)
+            if records := stale or self._past_retention(group_id, context):
                 return Outcome("", records)
         group = self.groups.get(group_id)
         return Outcome("") if group is None else _decisions(group, context).expire()
@@ -329,16 +347,16 @@ class GroupShard:
         return Outcome(codes, records)
 
     def fetch(
-        self, group_id: GroupId, *, member_id: str | None, epoch: int
+        self, group_id: GroupId, image: MetadataImage, *, member_id: str | None, epoch: int
     ) -> Mapping[tuple[str, int], OffsetValue]:
-        """Return all offsets of a group by topic and partition.
+        """Return the valid offsets of a group by topic and partition.
 
         Raises UnknownMemberId, StaleMemberEpoch, IllegalGeneration.
         """
         group = self.groups.get(group_id)
         if group is not None:
             group.validate_fetch(member_id=member_id, epoch=epoch)
-        return self.offsets.of_group(group_id)
+        return self.offsets.valid(group_id, image)
 
     def delete_offsets(
         self, group_id: GroupId, partitions: Sequence[tuple[str, int]]

@@ -514,7 +514,7 @@ class DamagedOffsets(Scene):
                 member_id="",
                 group_instance_id=None,
                 generation=-1,
-                offsets=(TopicOffset("t", number, 1, -1, ""),),
+                offsets=(TopicOffset(GROUP_METADATA_TOPIC, number, 1, -1, ""),),
             )
             groups = cluster.nodes[state.leader].broker.coordinators
             await groups.decide(

@@ -6,6 +6,7 @@ They are compared with bytes that were derived from Kafka's schemas.
 from __future__ import annotations
 
 import struct
+from uuid import UUID
 
 import pytest
 from hypothesis import given
@@ -29,7 +30,17 @@ def b(raw: bytes) -> bytes:
     return struct.pack(">i", len(raw)) + raw
 
 
-def test_offset_is_written_as_kafka_4_does():
+@pytest.mark.parametrize("note", ["", "note"])
+def test_an_offset_with_a_topic_id_is_version_4(note):
+    value = OffsetValue(258, 3, note, 1000, topic_id=UUID(int=101))
+    start = struct.pack(">hqiB", 4, 258, 3, len(note) + 1) + note.encode()
+    raw = start + struct.pack(">q", 1000) + b"\1\0\x10" + value.topic_id.bytes
+    assert encode_value(value) == raw
+    key = OffsetKey("g", "t", 0)
+    assert decode(encode_key(key), raw) == (key, value)
+
+
+def test_an_offset_without_a_topic_id_is_version_3():
     assert encode_key(OffsetKey("grp", "top", 7)) == b"\0\x01" + s("grp") + s("top") + b"\0\0\0\x07"
     assert encode_value(OffsetValue(258, 3, "note", 1000)) == b"\0\x03" + struct.pack(
         ">qi", 258, 3

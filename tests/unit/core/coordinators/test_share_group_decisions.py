@@ -333,7 +333,7 @@ def test_a_group_id_belongs_to_one_type(world: World) -> None:
     with pytest.raises(GroupIdNotFound):
         world.shard.delete_offsets("g", [("t", 0)])
     with pytest.raises(GroupIdNotFound):
-        world.shard.fetch("g", member_id=None, epoch=-1)
+        world.shard.fetch("g", world.context.image, member_id=None, epoch=-1)
     world.take(consumer_heartbeat(world.shard, "c", request, world.context))
     with pytest.raises(GroupIdNotFound):
         share_heartbeat(world.shard, "c", ShareHeartbeat("a", 0, topics=("t",)), world.context)
