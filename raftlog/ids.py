@@ -62,6 +62,7 @@ FIXED_PARTITIONS: Final = {
 # Each job reports into the topic that has this prefix and the job's name.
 JOB_TOPIC_PREFIX: Final = "_jobs."
 CAPTURE_TOPIC_PREFIX: Final = "_capture."  # With the name of a capture, it has its position.
+DEFINITIONS_SUFFIX: Final = "._definitions"  # After a capture's prefix, it describes the tables.
 # The topics that keep the losses that were accepted for jobs.
 GAPS_TOPIC_PREFIX: Final = "_gaps."
 MIRROR_GAPS_TOPIC: Final = GAPS_TOPIC_PREFIX + "mirror"
@@ -173,8 +174,16 @@ RETRY_TOPIC_PREFIX: Final = "retry."
 # These follow `retry.GROUP.` in the topics of a queue's jobs for later.
 WAITING_MARK: Final = "__waiting."
 DUE_MARK: Final = "__due."
+SKIPS_MARK: Final = "__skips"  # The same for the requests to skip records of an ordered group.
+
+
+def retry_ending(topic: str) -> str:
+    """Return what follows `retry.GROUP.` in a name. It is empty for other topics."""
+    if not topic.startswith(RETRY_TOPIC_PREFIX):
+        return ""
+    return topic.removeprefix(RETRY_TOPIC_PREFIX).partition(".")[2]
 
 
 def is_waiting_topic(topic: str) -> bool:
     """True for `retry.GROUP.__waiting.TOPIC`, whose jobs are not due yet, and so are not lag."""
-    return topic.startswith(RETRY_TOPIC_PREFIX) and topic.split(".", 2)[-1].startswith(WAITING_MARK)
+    return retry_ending(topic).startswith(WAITING_MARK)

@@ -15,6 +15,7 @@ Access    users.py, acls.py, quotas.py, tokens.py
 
 connected.py      the base class of the families, and `connect`, which gives a tool one family
 arguments.py      validates the arguments that several families share
+bookkeeping.py    says which topics are raftlog's own, and which patterns read them
 choosing.py       validates node ids, reassignment plans and throttles
 checked_calls.py  validates flags and callbacks before every public method
 by_partition.py   the dict for results that have one entry for each partition

@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
+from raftlog.admin.bookkeeping import is_state_topic
 from raftlog.admin.dead_letter_topics import TOPIC_NAME
 from raftlog.admin.group_results import GroupSummary
 from raftlog.admin.holdups import Holdup
@@ -29,15 +30,12 @@ from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
 from raftlog.errors import RaftlogError
 from raftlog.grouping import grouped
 from raftlog.ids import (
-    BROKERS_TOPICS,
     CAPTURE_TOPIC_PREFIX,
     GAPS_TOPIC_PREFIX,
     JOB_TOPIC_PREFIX,
     MIRROR_ORIGIN_CONFIG,
-    MIRROR_POSITIONS_PREFIX,
     MIRROR_SOURCE_CONFIG,
     MIRROR_STOP_CONFIG,
-    SCHEMAS_TOPIC,
     SINK_MARK,
     SQL_ERRORS_SUFFIX,
     SQL_GROUP_PREFIX,
@@ -47,7 +45,7 @@ from raftlog.ids import (
 )
 from raftlog.protocol.acls import Operation
 from raftlog.records.captured.definition_reader import DefinitionReader
-from raftlog.records.captured.definitions import is_definitions_topic, places_of
+from raftlog.records.captured.definitions import places_of
 from raftlog.records.captured.erasure import CONFIGS, CapturedTopic
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.identity import Origin
@@ -64,7 +62,6 @@ from .status import read_statuses
 GroupKind: TypeAlias = Literal["consumer", "throwaway", "queue", "sink", "sql", "copy", "internal"]
 
 NAMED_BY_JOB: Final = (JOB_TOPIC_PREFIX, CAPTURE_TOPIC_PREFIX)
-INTERNAL_PREFIXES: Final = (*NAMED_BY_JOB, GAPS_TOPIC_PREFIX, MIRROR_POSITIONS_PREFIX)
 # Readers that pass deletes on commit this. See jobs/query/position.py and jobs/sink/progress.py.
 CAUGHT_UP: Final = re.compile(r'"caught_up_ms":([1-9]\d{0,18})')
 # The reason, the partition and the problem of a mirror topic's stop. See jobs/mirror/losses.py.
@@ -104,13 +101,12 @@ def group_kind(name: str, group_type: str | None, commits: Iterable[Commit]) -> 
 def _role_by_name(topic: str) -> Role:
     if topic.startswith(NAMED_BY_JOB):
         return Role("internal", topic.partition(".")[2])
-    is_own = topic.startswith(INTERNAL_PREFIXES) or is_definitions_topic(topic)
-    return Role("internal" if is_own or topic in (*BROKERS_TOPICS, SCHEMAS_TOPIC) else "plain")
+    return Role("internal" if is_state_topic(topic) else "plain")
 
 
 def is_bookkeeping(topic: str) -> bool:
-    """True if brokers, jobs or the registry keep their own state in the topic."""
-    return topic.startswith("__") or _role_by_name(topic).kind == "internal"
+    """True for raftlog's state, and for the names that Kafka reserves for internal topics."""
+    return topic.startswith("__") or is_state_topic(topic)
 
 
 def has_ordered_workers(commits: Iterable[Commit]) -> bool:

@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from raftlog.admin.arguments import one_name, timestamp_of, whole_number
+from raftlog.admin.bookkeeping import is_read_by
 from raftlog.admin.job_groups import OTHER_GROUP, refuse_job_group
 from raftlog.admin.queries.groups import commits_of
 from raftlog.admin.queries.offsets import OFFSET_MAX, OffsetChoice
@@ -213,7 +214,7 @@ class Consumption:
         until_ms = options.until_ms()
         warn_for_reader(brokers.session.properties, warn)
 
-        self.topics = find_topics(brokers, topics)
+        self.topics = find_topics(brokers, topics, is_read_by)
         if not self.topics:
             raise InvalidArgument("name at least one topic")
         self._numbers = _partition_numbers(options.partitions)

@@ -137,7 +137,9 @@ def choose_partitions(
     return sorted(chosen)
 
 
-def find_topics(brokers: Brokers, names: Sequence[str]) -> list[str]:
+def find_topics(
+    brokers: Brokers, names: Sequence[str], matches: Callable[[str, str], bool] = fnmatchcase
+) -> list[str]:
     """Return the topics with these names, and those that match patterns. Raises ClientError."""
     if all(PATTERN_CHARACTERS.isdisjoint(name) for name in names):
         return list(dict.fromkeys(names))
@@ -146,7 +148,7 @@ def find_topics(brokers: Brokers, names: Sequence[str]) -> list[str]:
         dict.fromkeys(
             found
             for name in names
-            for found in _names(name, {name: None}, eligible, must_match=True)
+            for found in _names(name, {name: None}, eligible, must_match=True, matches=matches)
         )
     )
 
@@ -180,11 +182,12 @@ def _names(
     eligible: Mapping[str, object],
     *,
     must_match: bool,
+    matches: Callable[[str, str], bool] = fnmatchcase,
 ) -> list[str]:
     if PATTERN_CHARACTERS.isdisjoint(wanted):
         names = [wanted] if wanted in all_topics else []
     else:
-        names = [name for name in eligible if fnmatchcase(name, wanted)]
+        names = [name for name in eligible if matches(name, wanted)]
     if must_match and not names:
         raise no_such_topic(wanted)
     return names

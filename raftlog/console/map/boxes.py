@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from fnmatch import filter as matching
 from os.path import commonprefix
 from typing import Final
 
+from raftlog.admin.bookkeeping import is_read_by
 from raftlog.admin.queries.groups import WITHOUT_MEMBERS
 from raftlog.doctor.findings import Finding, Level
 from raftlog.pipeline.group_verdict import group_verdict
@@ -142,7 +142,9 @@ class _Builder:
             target.label = destination.table or job.target or label_of(destination)
             box.feed(target)
             # A sink that fails at its first start has no links.
-            topics = topics or set(matching(self._survey.topics, destination.topics))
+            topics = topics or {
+                name for name in self._survey.topics if is_read_by(name, destination.topics)
+            }
         for topic in topics:
             self._readers[topic].append(box)
 

@@ -12,11 +12,11 @@ import os
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from fnmatch import fnmatchcase
 from glob import glob
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from raftlog.admin.bookkeeping import is_read_by
 from raftlog.admin.queries.partitions import is_pattern
 from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.extras import needed_for, require
@@ -52,7 +52,7 @@ def matching(pattern: str, topics: Iterable[str]) -> list[str]:
     return [
         topic
         for topic in topics
-        if fnmatchcase(topic, pattern)
+        if is_read_by(topic, pattern)
         and (pattern.startswith("_") or not topic.startswith("_"))
         and not is_definitions_topic(topic)
     ]

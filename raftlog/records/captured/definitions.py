@@ -15,11 +15,10 @@ import msgspec
 from msgspec import Struct
 
 from raftlog.client.errors import ClientError
-from raftlog.ids import Offset, TopicName
+from raftlog.ids import DEFINITIONS_SUFFIX, Offset, TopicName
 
 VERSION: Final = 1
 RENAMING_VERSION: Final = 2
-TOPIC_SUFFIX: Final = "._definitions"
 # The `t` that begins a snapshot has the snapshot's number in this header, as decimal digits. The
 # `t` of a TRUNCATE does not. A reader may get the `t` before the definition with that number.
 SNAPSHOT_HEADER: Final = "raftlog.snapshot"
@@ -164,11 +163,11 @@ def version_for(renamed_fields: Mapping[str, str]) -> int:
 
 def definitions_topic(prefix: str) -> TopicName:
     """Return the topic with the definitions of a prefix. Rights to `PREFIX.*` include it."""
-    return prefix + TOPIC_SUFFIX
+    return prefix + DEFINITIONS_SUFFIX
 
 
 def is_definitions_topic(topic: TopicName) -> bool:
-    return topic.endswith(TOPIC_SUFFIX)
+    return topic.endswith(DEFINITIONS_SUFFIX)
 
 
 def key_of(prefix: str, topic: TopicName) -> bytes:
