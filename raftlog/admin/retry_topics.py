@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections.abc import Iterable
 from typing import Final
 
-from raftlog.ids import DUE_MARK, RETRY_TOPIC_PREFIX, WAITING_MARK
+from raftlog.ids import DUE_MARK, RETRY_TOPIC_PREFIX, WAITING_MARK, retry_ending
+from raftlog.text.shell import shell_command
 
 GROUP_CHARACTERS_MAX: Final = 100
+TOPIC_CHARACTERS_MAX: Final = 140  # With the prefix, this fits into the name of a topic.
 
 
 def retry_prefix(group: str) -> str:
@@ -29,3 +32,20 @@ def is_later_topic(group: str, topic: str) -> bool:
     """True for the topics in which a group keeps its jobs for later, waiting or due."""
     prefix = retry_prefix(group)
     return topic.startswith((prefix + WAITING_MARK, prefix + DUE_MARK))
+
+
+def left_jobs_warning(deleted: Iterable[str], remaining: Iterable[str]) -> str | None:
+    """Name the topics in which groups still have copies of the jobs of deleted topics."""
+    endings = {
+        unique_name(mark + topic, mark + topic, TOPIC_CHARACTERS_MAX)
+        for topic in deleted
+        for mark in ("", WAITING_MARK, DUE_MARK)
+    }
+    left = sorted(name for name in remaining if retry_ending(name) in endings)
+    if not left:
+        return None
+    delete = shell_command("raftlog", "topics", "delete", names=left)
+    return (
+        "Jobs for later and retried jobs are not deleted with their topic. "
+        f"To delete them too, run `{delete}`"
+    )

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -30,6 +31,7 @@ from .queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_se
 from .queries.offsets import EARLIEST, LATEST, known_offsets
 from .queries.partitions import find_topics, health_of, is_internal, topics_of
 from .queries.reassignments import count_added
+from .retry_topics import left_jobs_warning
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
@@ -266,6 +268,8 @@ class TopicAdmin(Connected):
     def delete_topic(self, topic: str) -> None:
         """Delete a topic with all its records.
 
+        A RuntimeWarning names the topics that still have its jobs for later.
+
         Args:
             topic: The name of the topic.
 
@@ -277,6 +281,8 @@ class TopicAdmin(Connected):
     def delete_topics(self, topics: Names, *, on_error: OnError[str] | None = None) -> list[str]:
         """Delete several topics with one request, and return the names of those that were deleted.
 
+        A RuntimeWarning names the topics that still have their jobs for later.
+
         Args:
             topics: The names of the topics. They are never treated as patterns.
             on_error: Called with the name of each topic that fails, and its error. Without it, the
@@ -285,8 +291,24 @@ class TopicAdmin(Connected):
         Raises:
             NotFound: A topic does not exist.
         """
-        outcomes = requests.delete_topics(self._brokers, names_of(topics, "topic"))
-        return list(successes(outcomes, on_error, subject="topic {}"))
+        return delete_topics(self._brokers, topics, on_error=on_error, warn=warn_program)
+
+
+def delete_topics(
+    brokers: Brokers,
+    topics: Names,
+    *,
+    on_error: OnError[str] | None = None,
+    warn: Callable[[str], None],
+) -> list[str]:
+    """Do what `Admin.delete_topics` does, and pass its warning to `warn`."""
+    outcomes = requests.delete_topics(brokers, names_of(topics, "topic"))
+    if deleted := {name for name, error in outcomes.items() if error is None}:
+        with suppress(ClientError):  # The deletion has succeeded, and must not seem to have failed.
+            remaining = {topic.name for topic in brokers.metadata().topics} - deleted
+            if warning := left_jobs_warning(deleted, remaining):
+                warn(warning)
+    return list(successes(outcomes, on_error, subject="topic {}"))
 
 
 def _raise(_name: str, error: ClientError) -> None:

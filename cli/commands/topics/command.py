@@ -8,7 +8,13 @@ import typer
 
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.partitions import find_topics, topics_of
-from raftlog.admin.topics import PartitionDescription, TopicAdmin, TopicDescription, TopicSummary
+from raftlog.admin.topics import (
+    PartitionDescription,
+    TopicAdmin,
+    TopicDescription,
+    TopicSummary,
+    delete_topics,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import MIRROR_SOURCE_CONFIG
@@ -24,6 +30,7 @@ from ...terminal.output import (
     print_pairs,
     print_rows,
     print_text,
+    print_warning,
     with_former_names,
 )
 
@@ -188,7 +195,7 @@ def delete(session: CommandSession, names: TopicArguments, yes: YesOption = Fals
         # Do not ask if none of the topics exists.
         if topics_of(brokers.metadata(names), internal=True):
             confirm(f"Delete {', '.join(names)} with all records?", yes=yes)
-        deleted = connect(TopicAdmin, brokers).delete_topics(names, on_error=failed.__setitem__)
+        deleted = delete_topics(brokers, names, on_error=failed.__setitem__, warn=print_warning)
     return report(session, of_topics(deleted, failed), done="deleted")
 
 

@@ -12,7 +12,7 @@ from starlette.routing import Route
 from raftlog.admin.connected import connect
 from raftlog.admin.offsets import OffsetAdmin
 from raftlog.admin.queries.partitions import Choice, find_partitions
-from raftlog.admin.topics import TopicAdmin
+from raftlog.admin.topics import TopicAdmin, delete_topics
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, Refused
 from raftlog.client.pairs import parse_pairs
@@ -74,17 +74,18 @@ async def delete(request: Request) -> Response:
     topic = request.path_params["topic"]
     fields = await form_of(request)
     path = f"/topics/{path_part(topic)}/settings"
+    notices = [f"{topic} was deleted"]
     try:
         check_confirmed(fields, topic)
         if fields.get("what") == "records":
             await cluster_of(request).do(delete_records, topic)
             return done(path, f"all records of {topic} were deleted")
         await cluster_of(request).do(
-            lambda brokers: connect(TopicAdmin, brokers).delete_topic(topic)
+            lambda brokers: delete_topics(brokers, topic, warn=notices.append)
         )
     except ClientError as error:
         return done(path, problem=str(error))
-    return done("/topics", f"{topic} was deleted")
+    return done("/topics", ". ".join(notices))
 
 
 def delete_records(brokers: Brokers, topic: str) -> None:

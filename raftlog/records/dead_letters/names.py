@@ -5,14 +5,18 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from raftlog.admin.retry_topics import GROUP_CHARACTERS_MAX, retry_prefix, unique_name
-from raftlog.ids import DUE_MARK, WAITING_MARK
+from raftlog.admin.retry_topics import (
+    GROUP_CHARACTERS_MAX,
+    TOPIC_CHARACTERS_MAX,
+    retry_prefix,
+    unique_name,
+)
+from raftlog.ids import DUE_MARK, SKIPS_MARK, WAITING_MARK
 from raftlog.protocol.letter_headers import PREFIX
 
 HEADER: Final = PREFIX
 POSITION_HEADER: Final = "__raftlog.retried"
 POSITION_GROUP_SUFFIX: Final = ".dead-letters"
-TOPIC_CHARACTERS_MAX: Final = 140  # With the prefix, this fits into the name of a topic.
 
 
 def default_dead_letter_topic(group: str) -> str:
@@ -23,7 +27,7 @@ def default_dead_letter_topic(group: str) -> str:
 
 def skip_topic(group: str) -> str:
     """Return the topic with the requests to skip records of an ordered group."""
-    return f"{retry_prefix(group)}__skips"
+    return retry_prefix(group) + SKIPS_MARK
 
 
 def retry_topic(group: str, topic: str) -> str:
