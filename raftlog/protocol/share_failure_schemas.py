@@ -29,6 +29,8 @@ from kio.static.primitive import i16, i32, i64
 class Batch(AcknowledgementBatch):
     exception: str = field(metadata={"kafka_type": "string", "tag": 32000}, default="")
     host: str = field(metadata={"kafka_type": "string", "tag": 32001}, default="")
+    # True for released jobs that have not run, so their delivery does not count.
+    is_unstarted: bool = field(metadata={"kafka_type": "bool", "tag": 32002}, default=False)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -79,6 +81,8 @@ class AcknowledgeRequest(ShareAcknowledgeRequest):
     topics: tuple[Topic, ...]  # type: ignore[assignment]  # Both requests have the same layout.
     # True in the last request of a worker that ends on purpose.
     is_planned_end: bool = field(metadata={"kafka_type": "bool", "tag": 32000}, default=False)
+    # True in a request outside of the session, which only ends the member's open fetch.
+    is_stopping: bool = field(metadata={"kafka_type": "bool", "tag": 32001}, default=False)
 
 
 SCHEMAS: Final[dict[str, tuple[type, type]]] = {

@@ -369,6 +369,11 @@ class SharePartitionLeader:
     def stop_waiting(self, woken: asyncio.Future[None]) -> None:
         self._waiting.pop(woken, None)
 
+    def wake_member(self, member: str) -> None:
+        for woken in [each for each, waiting in self._waiting.items() if waiting == member]:
+            del self._waiting[woken]
+            _wake(woken)
+
     def wake(self) -> None:
         """Wake the first waiting fetch for which a record is available.
 
@@ -641,7 +646,9 @@ class SharePartitionLeader:
         changed = self.records.acknowledge(member, acknowledged, self.config().rules, now_ms=now_ms)
         for each in acknowledged:
             self.counts.acknowledgements[each.kind] += each.end - each.first
-            if each.kind is not Acknowledgement.RENEW:
+            if each.is_unstarted:
+                self.wake()
+            elif each.kind is not Acknowledgement.RENEW:
                 self._note_ended(each, now_ms=now_ms)
         if not changed:
             return None

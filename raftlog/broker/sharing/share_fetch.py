@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -34,6 +34,7 @@ class ShareFetch(Struct, frozen=True, kw_only=True):
     size_bytes_max: int
     count_max: int
     is_strict: bool = False
+    is_ended: Callable[[], bool] = lambda: False  # True once the member wants no more records.
 
 
 class Delivered(NamedTuple):
@@ -59,6 +60,10 @@ async def serve(
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + fetch.wait_ms_max / 1000
     while True:
+        if fetch.is_ended():
+            for partition in partitions:
+                partition.wake()  # This fetch may have been woken for a record.
+            return {}
         is_last = loop.time() >= deadline_s
         missing_bytes = 0
         if not is_last and fetch.size_bytes_min > 1:

@@ -223,6 +223,15 @@ class ShareGroups:
             raise InvalidShareSessionEpoch("an acknowledgement can't open a share session")
         return self.sessions.advance(group, member, epoch)
 
+    def end_fetches(self, group: GroupId, member: str) -> None:
+        """Answer a member's waiting fetch, and deliver no more records in its session."""
+        if (session := self.sessions.get(group, member)) is None:
+            return
+        session.is_stopping = True
+        for place in session.partitions:
+            if (partition := self._partitions.get(SharePartition(group, *place))) is not None:
+                partition.wake_member(member)
+
     def end_session(self, session: ShareSession, *, is_planned: bool = False) -> None:
         """End a session, and release the member's records."""
         self._detach(session)

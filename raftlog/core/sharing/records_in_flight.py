@@ -154,6 +154,7 @@ class Acknowledged(NamedTuple):
     end: Offset
     kind: Acknowledgement
     failure: Failure = NO_FAILURE
+    is_unstarted: bool = False  # True for a release that takes the delivery back.
 
 
 class Claim(NamedTuple):
@@ -439,7 +440,7 @@ class RecordsInFlight:
         # Check everything first, so that an error changes nothing.
         spans = self._spans
         checked = -1
-        for first, end, kind, _ in acknowledged:
+        for first, end, kind, _, _ in acknowledged:
             if end <= spans.start:
                 continue
             if not len(spans) or first < checked:
@@ -465,13 +466,17 @@ class RecordsInFlight:
             checked = end
 
         changed: list[Range] = []
-        for first, end, kind, failure in acknowledged:
+        for first, end, kind, failure, is_unstarted in acknowledged:
             first = max(first, spans.start)
             if first >= end:
                 continue
             if kind is Acknowledgement.RENEW:
                 # Locks are not stored, so a renewal takes effect at once.
                 spans.change(first, end, partial(_renewed, now_ms + rules.lock_ms))
+                continue
+            if is_unstarted:
+                # Only deliveries that have ended are stored, so the stored state is right as it is.
+                spans.change(first, end, _taken_back)
                 continue
             spans.change(first, end, partial(_decided, kind, rules))
             if failure.exception:
@@ -731,6 +736,10 @@ def _after_wait(now_ms: int, delivery: Delivery) -> Delivery:
     if delivery.state is State.AVAILABLE and delivery.deadline_ms <= now_ms:
         return _plain(State.AVAILABLE, delivery)
     return delivery
+
+
+def _taken_back(delivery: Delivery) -> Delivery:
+    return Delivery(State.AVAILABLE, delivery.deliveries - 1, failed_by=delivery.failed_by)
 
 
 def _renewed(deadline_ms: int, delivery: Delivery) -> Delivery:

@@ -30,6 +30,7 @@ class ShareSession:
         "epoch",
         "fetched_ms",
         "group",
+        "is_stopping",
         "may_reclaim",
         "member",
         "new_places",
@@ -41,6 +42,7 @@ class ShareSession:
         self.member = member
         self.epoch = 1
         self.may_reclaim = False  # True if the member reclaims its locks from a new leader.
+        self.is_stopping = False  # True if the member wants no more records.
         self.fetched_ms = 0  # When its last fetch began.
         self.partitions: dict[Place, None] = dict.fromkeys(partitions)
         self.new_places = set(self.partitions)  # Not yet fetched in this session.

@@ -23,6 +23,7 @@ ACCEPTED: Final = 1
 RELEASED: Final = 2
 REJECTED: Final = 3
 RENEWED: Final = 4
+UNSTARTED: Final = -1  # Sent as RELEASED, with a flag that spares the attempt.
 OFFSET_BYTES: Final = 8
 LENGTH_END: Final = 12  # A batch begins with its offset and its length.
 

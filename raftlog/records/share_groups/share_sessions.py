@@ -7,7 +7,7 @@ member's records.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -23,7 +23,7 @@ from raftlog.records.fetching.leaders import PASSING_CODES, SLOW_S, Leaders
 from raftlog.records.fetching.single_fetch import ANSWER_BYTES_MAX
 from raftlog.system.clocks import monotonic_s
 
-from .acquired import RENEWED, Acknowledgement
+from .acquired import RELEASED, RENEWED, UNSTARTED, Acknowledgement
 from .share_membership import ShareMembership, SharePlace
 
 Acknowledgements: TypeAlias = Mapping[SharePlace, Sequence[Acknowledgement]]
@@ -34,6 +34,7 @@ RENEWALS_PER_LOCK: Final = 3
 # The acquire mode in which a broker keeps to the limit exactly. Kafka has it from 4.2 on.
 RECORD_LIMIT: Final = 1
 FINAL_EPOCH: Final = -1
+_UNSTARTED_FIELDS: Final = {"acknowledge_types": [RELEASED], "is_unstarted": True}
 SESSION_CODES: Final = frozenset(
     {
         Code.SHARE_SESSION_NOT_FOUND,
@@ -81,6 +82,7 @@ class ShareSessions:
         self.is_planned_end = False  # If True, `close` tells the brokers that nothing has failed.
         self.may_reclaim = False  # If True, new leaders reserve running jobs for `claim`.
         self._broker_threads = BrokerThreads(session)
+        self._second_threads = BrokerThreads(session)  # For `end_fetches`.
         self.wake = self._broker_threads.wake
         self.leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
         self.member = ShareMembership(session, group, topics)
@@ -111,6 +113,7 @@ class ShareSessions:
                 self._await_answers()
         finally:
             self._broker_threads.close()
+            self._second_threads.close()
             self.member.close()
 
     def _await_answers(self) -> None:
@@ -179,6 +182,22 @@ class ShareSessions:
             ],
         }
         self._ask(address, ApiKey.SHARE_FETCH, fields)
+
+    def end_fetches(self, addresses: Iterable[Address]) -> None:
+        """Ask these brokers to answer the open fetch now, and to deliver nothing more.
+
+        Apache Kafka and 0.6.0 refuse the epoch 0 here, which leaves the session as it is.
+        """
+        fields = {
+            "share_session_epoch": 0,
+            "topics": [],
+            "is_renew_ack": False,
+            "is_stopping": True,
+        }
+        for address in addresses:
+            self._second_threads.send(
+                Request(address, ApiKey.SHARE_ACKNOWLEDGE, self.member.ids | fields)
+            )
 
     def claim(self, address: Address, claims: Mapping[SharePlace, Sequence[Claim]]) -> None:
         """Send a ShareFetch that asks for no records, but for the locks of running jobs."""
@@ -267,7 +286,7 @@ def by_topic(acknowledgements: Acknowledgements) -> list[dict[str, Any]]:
     for (topic_id, number), ranges in acknowledgements.items():
         batches = [
             {"first_offset": first, "last_offset": end - 1, "acknowledge_types": [kind]}
-            | failure._asdict()
+            | (_UNSTARTED_FIELDS if kind == UNSTARTED else failure._asdict())
             for first, end, kind, failure in ranges
         ]
         topics[topic_id].append({"partition_index": number, "acknowledgement_batches": batches})

@@ -103,6 +103,14 @@ class ShareConsumerHandlers:
         v2 adds the renewal of locks (KIP-1222).
         """
         self._check(request)
+        if getattr(request, "is_stopping", False):
+            self._groups.end_fetches(request.group_id, request.member_id)
+            return {
+                "error_code": ErrorCode.none,
+                "acquisition_lock_timeout": 0,
+                "responses": (),
+                "node_endpoints": (),
+            }
         session = self._groups.advance_session(
             request.group_id, request.member_id, request.share_session_epoch
         )
@@ -191,6 +199,7 @@ class ShareConsumerHandlers:
             size_bytes_max = min(size_bytes_max, self._quotas.fetch_bytes_max(context))
         fetch = ShareFetch(
             member=session.member,
+            is_ended=lambda: session.is_stopping,
             wait_ms_max=request.max_wait,
             size_bytes_min=min(request.min_bytes, size_bytes_max),
             size_bytes_max=size_bytes_max,
@@ -356,6 +365,10 @@ def _acknowledged(batches: Sequence[Fields], *, may_renew: bool) -> list[Acknowl
         if batch.exception:
             failure = Failure(batch.exception, batch.host).shortened()
             ranges = (each._replace(failure=failure) for each in ranges)
+        if batch.is_unstarted:
+            ranges = (
+                each._replace(is_unstarted=each.kind is Acknowledgement.RELEASE) for each in ranges
+            )
         found += ranges
     if not may_renew and any(one.kind is Acknowledgement.RENEW for one in found):
         raise InvalidRequest("the request renews locks, but does not say so")
