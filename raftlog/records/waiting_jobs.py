@@ -26,8 +26,19 @@ from .text.lines import Consumed
 WAITS_MS: Final[tuple[int, ...]] = tuple(400 * 3**number for number in range(14))
 SKEW_MS_MAX: Final = 1000
 # The last header of a stored job:
-# `1 WRITTEN_MS DUE_MS ATTEMPTS TIMESTAMP_MS PARTITION OFFSET TOPIC`.
+# `VERSION WRITTEN_MS DUE_MS ATTEMPTS TIMESTAMP_MS PARTITION OFFSET TOPIC`.
+# VERSION is `1`, or `2:TOPIC_ID:DUE_TOPIC_ID`. Workers of 0.6.0 ignore it, but allow no more words.
 WAITING_HEADER: Final = "__raftlog.waiting"
+
+
+class TopicIds(NamedTuple):
+    """The ids of a job's topic and of its due topic when it was first stored, in hexadecimal."""
+
+    topic: str = ""
+    due: str = ""
+
+
+NO_IDS: Final = TopicIds()
 
 
 class WaitingJob(NamedTuple):
@@ -37,6 +48,7 @@ class WaitingJob(NamedTuple):
     due_ms: int = 0
     attempts: int = 0
     written_ms: int = 0  # The timestamp of the stored record may come from another clock.
+    ids: TopicIds = NO_IDS
 
     @classmethod
     def parse(cls, stored: Consumed) -> WaitingJob:
@@ -44,17 +56,19 @@ class WaitingJob(NamedTuple):
         if stored.headers and stored.headers[-1][0] == WAITING_HEADER:
             *headers, (_, text) = stored.headers
             with suppress(ValueError):
-                _version, *numbers, topic = (text or b"").decode().split()
+                version, *numbers, topic = (text or b"").decode().split()
                 written_ms, due_ms, attempts, time_ms, partition, offset = map(int, numbers)
                 job = Consumed(topic, partition, offset, time_ms, stored.key, stored.value, headers)
-                return cls(job, due_ms, attempts, written_ms)
+                ids = TopicIds(*version.split(":")[1:3])
+                return cls(job, due_ms, attempts, written_ms, ids)
         return cls(stored)
 
     def stored(self, *, now_ms: int) -> Record:
         job = self.record
         time_ms = -1 if job.timestamp_ms is None else job.timestamp_ms
         origin = f"{time_ms} {job.partition} {job.offset} {job.topic}"
-        text = f"1 {now_ms} {self.due_ms} {self.attempts} {origin}"
+        version = f"2:{self.ids.topic}:{self.ids.due}" if all(self.ids) else "1"
+        text = f"{version} {now_ms} {self.due_ms} {self.attempts} {origin}"
         headers = (*job.headers, (WAITING_HEADER, text.encode()))
         return Record(0, now_ms, job.key, job.value, headers)
 

@@ -4,6 +4,7 @@ A job uses an attempt only by running, and a job that waits holds up no other.
 
 api.py          `work` and `awork`: checks the arguments, and waits for the cluster
 caller.py       lets `awork` wait for its worker, and stop it
+stopping.py     passes SIGTERM and Ctrl-C on to the worker, and to the event `stop`
 group_setup.py  gives the group the settings and the dead-letter topic that it lacks
 worker.py       the loop: fetches as many jobs as there are free threads, and reports their ends
 fetched_jobs.py turns the answer to a fetch into jobs
@@ -17,6 +18,7 @@ computed_fields.py     lets a pydantic model read the computed fields that it ha
 lasting_errors.py      shows a test the error of a handler that keeps failing
 django_connections.py  closes Django's old connections around each call
 delays.py       `Retry`, and the switch with which a test skips all waiting
+skipped_waits.py       keeps the jobs of such a test in the order of their times
 retention_log.py       logs that retention can delete waiting jobs, or has deleted some
 later/          stores the jobs of a queue until their time
 ordered/        the worker for `ordered=True`, in a consumer group

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -18,7 +19,6 @@ from raftlog.admin.checked_calls import seconds_of
 from raftlog.client.brokers import is_retriable
 from raftlog.client.default_cluster import cluster_of_call, servers_of_test
 from raftlog.client.errors import ClientError, InvalidArgument, Transient
-from raftlog.client.interrupts import Interrupts
 from raftlog.client.session import TIMEOUT_S_DEFAULT
 from raftlog.records.fetching.leaders import PASSING_CODES, SEARCH_PAUSE_S_MAX
 from raftlog.records.record import JobRecord
@@ -32,6 +32,7 @@ from .handlers import Handlers
 from .lasting_errors import LastingErrors
 from .ordered.group import OrderedGroup
 from .ordered.worker import OrderedWorker
+from .stopping import stop_requests
 from .worker import Worker
 
 THREADS_MAX: Final = 1000
@@ -89,7 +90,8 @@ def work(
         until_empty: Return when each job is done or a dead letter, so also wait for retries. A
             topic that does not exist is empty. A worker may leave the jobs that are due more than a
             minute after the call began.
-        stop: Set this event to stop the worker. Signals reach only a worker in the main thread.
+        stop: Set this event to stop the worker. SIGTERM and Ctrl-C set it too, so a long job can
+            watch it. Signals reach only a worker in the main thread.
         bootstrap_servers: As for `Admin`. Without it, the cluster is found as the commands find it.
         client_config: As for `Admin`.
         timeout_s: As for `Admin`.
@@ -220,7 +222,7 @@ def _work(
         handlers.on_error = lasting_errors.note
 
     def join() -> Worker | OrderedWorker:
-        queue = setup.prepare(group, topics)
+        queue = replace(setup.prepare(group, topics), must_end=until_empty)
 
         def is_done() -> bool:
             return until_empty and setup.is_empty(queue)
@@ -228,14 +230,19 @@ def _work(
         if isinstance(setup, OrderedGroup):
             return OrderedWorker(setup, queue, handlers, is_done=is_done)
         lasting_errors.attempts_max = queue.attempts_max
-        return Worker(setup.session(), queue, handlers, is_done=is_done, may_wait=not until_empty)
+        return Worker(
+            setup.session(),
+            queue,
+            handlers,
+            is_done=is_done,
+            count_unfinished=partial(setup.count_unfinished, queue),
+        )
 
-    with closing(handlers), Interrupts(is_impatient=True) as signals:
+    with closing(handlers), stop_requests(stop) as is_stop_requested:
 
         def should_stop() -> bool:
             return (
-                signals.count > 0
-                or (stop is not None and stop.is_set())
+                is_stop_requested()
                 or (caller is not None and caller.wants_stop)
                 or (ordered and lasting_errors.first is not None)
             )
@@ -251,7 +258,6 @@ def _work(
                     raise
                 logger.warning("waiting for the cluster: %s", error)
                 time.sleep(SEARCH_PAUSE_S_MAX)
-        signals.count = 0  # The signal is handled, and must not become a KeyboardInterrupt.
     if lasting_errors.first is not None:
         raise lasting_errors.first
 

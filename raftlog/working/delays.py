@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from datetime import timedelta
+from numbers import Real
 from typing import Final
 
 from raftlog.admin.checked_calls import seconds_of
@@ -15,12 +17,17 @@ SKIP_VARIABLE: Final = "TEST_CLUSTER_OF_RAFTLOG"
 class Retry(Exception):
     """Raise this in a handler of `work` to run the job again after `after_s` seconds.
 
-    The longest wait is 30 days. It is not a failure, so it never makes the job a dead letter. In an
-    ordered worker, the record's partition waits too.
+    `after_s` can also be a timedelta. The longest wait is 30 days, and a negative one means now.
+    It is not a failure, so it never makes the job a dead letter. In an ordered worker, the record's
+    partition waits too.
     """
 
-    def __init__(self, after_s: float) -> None:
+    def __init__(self, after_s: float | timedelta) -> None:
         super().__init__(after_s)
+        if isinstance(after_s, timedelta):
+            after_s = after_s.total_seconds()
+        if isinstance(after_s, Real) and after_s < 0:
+            after_s = 0
         self.after_s = seconds_of(after_s, "after_s", minimum=0, maximum=DELAY_S_MAX)
 
 

@@ -21,7 +21,7 @@ from raftlog.records.share_groups.acquired import (
     split_batches,
 )
 from raftlog.records.text.lines import Consumed
-from raftlog.records.waiting_jobs import WaitingJob
+from raftlog.records.waiting_jobs import NO_IDS, TopicIds, WaitingJob
 
 from . import logger
 from .handlers import Reject, failure_of
@@ -37,6 +37,7 @@ class QueueJob(Job):
     source: str = ""  # The topic that it was fetched from.
     due_ms: int = 0
     earlier_attempts: int = 0  # The runs up to its last `Retry`.
+    ids: TopicIds = NO_IDS
 
     @property
     def deliveries(self) -> int:
@@ -74,7 +75,7 @@ class FetchedJobs:
     def _job(self, source: str, record: Consumed, deliveries: int) -> QueueJob:
         job = QueueJob(record, deliveries, source=source)
         if source in self._due_topics:
-            job.record, job.due_ms, job.earlier_attempts, _ = WaitingJob.parse(record)
+            job.record, job.due_ms, job.earlier_attempts, _, job.ids = WaitingJob.parse(record)
             job.attempt += job.earlier_attempts
         try:
             job.due_ms = job.due_ms or due_ms_in(record.headers) or 0

@@ -91,6 +91,7 @@ class Queue:
     has_backoff: bool = False  # True if the group's settings decide when a job comes again.
     later_topics: Sequence[LaterTopics] = ()  # Only those that this user may see.
     is_skipping: bool = False  # True if a test skips all waiting.
+    must_end: bool = False  # True with `until_empty`.
     started_ms: int = field(default_factory=wall_ms)
     retention_log: RetentionLog = field(default_factory=RetentionLog, compare=False)
 
@@ -102,12 +103,18 @@ class Queue:
     def waiting_topics(self) -> list[str]:
         return [each.waiting for each in self.later_topics]
 
-    def later_topics_of(self, source: str) -> LaterTopics:
-        """Return where a job waits that was fetched from `source`."""
+    def topic_of(self, source: str) -> str | None:
+        """Return the topic whose jobs are fetched from `source`."""
         for topic in self.topics:
             if source in (topic, retry_topic(self.group, topic), due_topic(self.group, topic)):
-                return LaterTopics.of(self.group, topic)
-        raise ClientError("the topic of a job for later was deleted")
+                return topic
+        return None
+
+    def later_topics_of(self, source: str) -> LaterTopics:
+        """Return where a job waits that was fetched from `source`."""
+        if (topic := self.topic_of(source)) is None:
+            raise ClientError("the topic of a job for later was deleted")
+        return LaterTopics.of(self.group, topic)
 
     def is_early(self, due_ms: int, *, now_ms: int) -> bool:
         return due_ms > now_ms and not self.is_skipping
@@ -179,6 +186,12 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
                 return False
         # A job may have moved to the due topic meanwhile.
         return not left or self._has_finished(queue)
+
+    def count_unfinished(self, queue: Queue) -> int:
+        """Count the jobs of a queue that are not done. Raises ClientError."""
+        topics = [*queue.topics, *queue.retry_topics, *queue.due_topics, *queue.waiting_topics]
+        left = unfinished_in(self._brokers, queue.group, topics)
+        return sum(each.job_count for each in left.values())
 
     def _has_finished(self, queue: Queue) -> bool:
         topics = [*queue.topics, *queue.retry_topics, *queue.due_topics]

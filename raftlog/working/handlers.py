@@ -142,6 +142,11 @@ class Handlers:
         self._waiting.append(job)
         self._start_waiting()
 
+    def take_unstarted(self) -> Iterator[Job]:
+        """Yield the jobs that still wait for a thread. They will not run."""
+        while self._waiting:
+            yield self._end(self._waiting.popleft())
+
     def take_ended(self) -> Iterator[tuple[Job, BaseException | None]]:
         """Yield the jobs that have ended or are past their grace period, each with its error."""
         while self._in_loop and self._loop.is_closed():

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing
 from typing import Any, Final
 
@@ -18,11 +18,12 @@ from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.client.session import Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey
-from raftlog.ids import TopicId
+from raftlog.ids import TopicId, TopicPartition
 from raftlog.records.fetching.broker_threads import Address
-from raftlog.records.share_groups.acquired import ACCEPTED, REJECTED, RELEASED, RENEWED
+from raftlog.records.share_groups.acquired import ACCEPTED, REJECTED, RELEASED, RENEWED, UNSTARTED
 from raftlog.records.share_groups.share_membership import SharePlace
 from raftlog.records.share_groups.share_sessions import Answer, Plan, ShareSessions
+from raftlog.records.waiting_jobs import TopicIds
 from raftlog.system.clocks import monotonic_s, wall_ms
 from raftlog.text.display import counted
 
@@ -33,16 +34,18 @@ from .fetched_jobs import FetchedJobs, QueueJob
 from .group_setup import Queue
 from .handlers import Handlers, Reject, failure_of
 from .later.bulk_fetches import BulkFetches
+from .later.deleted_topics import DeletedTopics
 from .later.postponing import Postponing
 from .locks import Job, Lock, Locks
+from .skipped_waits import SKIPPED_WAITS_MAX, SkippedWaits, is_for_later
 
 TICK_S: Final = 0.1  # The longest wait while jobs run. A waiting fetch holds up acknowledgements.
-IDLE_WAIT_S: Final = 0.5  # The longest wait otherwise. It delays a stop.
+IDLE_WAIT_S: Final = 0.5  # The longest wait otherwise. On Apache Kafka, it delays a stop.
 VISIT_S: Final = 0.2  # With several leaders, each is asked at least this often.
 GATHER_S: Final = 0.005  # The next request waits this long for the jobs of the last fetch to end.
 ALONE_S_MAX: Final = 30.0  # A suspect job that has not crashed by then holds up no others.
 FAILED_MAX: Final = 10_000  # The most failed attempts to remember.
-SKIPPED_WAITS_MAX: Final = 100  # For one job, so that an endless `Retry` does not hang a test.
+LOOKUP_PAUSE_MS: Final = 2000  # A job waits this long if its topic can't be looked up.
 
 
 class Worker:
@@ -55,13 +58,10 @@ class Worker:
         handlers: Handlers,
         *,
         is_done: Callable[[], bool],
-        may_wait: bool = True,
+        count_unfinished: Callable[[], int],
     ) -> None:
-        """Join the group. `is_done` is asked whenever the worker is idle. Raises Unreachable.
-
-        If it `may_wait`, a worker that is not allowed to store early jobs keeps them locked.
-        """
-        self._may_wait = may_wait
+        """Join the group. `is_done` is asked whenever the worker is idle. Raises Unreachable."""
+        self._count_unfinished = count_unfinished
         self._is_done = is_done
         self._queue = queue
         self._timeout_s = session.timeout_s
@@ -81,7 +81,11 @@ class Worker:
         self._in_bulk: set[Address] = set()  # The brokers with an open bulk fetch.
         self._was_bulk = False  # True if the last fetch was one.
         self._waiting_ids: set[TopicId] = set()
-        self._is_stopping = False
+        self._is_finishing = False
+        self._deleted_topics = DeletedTopics(session, queue.group)
+        self._skipped = SkippedWaits[QueueJob](must_end=queue.must_end)
+        self._has_skipped = False
+        self._asked_s: dict[Address, float] = {}  # When the last fetch was sent to each broker.
         self._failed: deque[str] = deque(maxlen=FAILED_MAX)
         self._suspects: set[Job] = set()  # No more jobs are fetched while one of these runs.
         self._alone_until_s = 0.0
@@ -95,11 +99,12 @@ class Worker:
 
     def run(self, should_stop: Callable[[], bool]) -> None:
         """Work until told to stop. Raises ClientError, after the running jobs have ended."""
+        self._should_stop = should_stop
         with closing(self._sessions), closing(self._postponing):
             try:
                 while not should_stop():
                     self._handlers.check()
-                    self._postponing.check(may_wait=self._may_wait)
+                    self._postponing.check(may_wait=not self._queue.must_end)
                     self._step(self._plan())
                     if not self._locks.held and not self._fetching and self._is_done():
                         break
@@ -108,6 +113,10 @@ class Worker:
                 raise
             self._finish()
             self._sessions.is_planned_end = True
+
+    @property
+    def _is_stopping(self) -> bool:
+        return self._is_finishing or self._should_stop()
 
     def _plan(self) -> Plan:
         """Return where to fetch jobs. The waiting topics are left to their movers."""
@@ -132,8 +141,13 @@ class Worker:
 
     def _finish(self) -> None:
         """Wait for the running jobs, and then up to the timeout for their acknowledgements."""
+        self._is_finishing = True
+        self._sessions.end_fetches(self._fetching)
+        for job in self._handlers.take_unstarted():
+            job.kind = UNSTARTED
+        while self._skipped:
+            self._skipped.take_next().kind = UNSTARTED
         logger.info("stopping after %s", counted(len(self._handlers.running), "running job"))
-        self._is_stopping = True
         last_busy_s = monotonic_s()
         while self._handlers.running or self._locks.held or self._sessions.asking:
             if self._handlers.running:
@@ -154,6 +168,7 @@ class Worker:
             self._suspects.discard(job)
             assert isinstance(job, QueueJob)
             self._decide(job, error)
+            self._skipped.note_activity()
         for jobs, are_stored in self._postponing.take_outcomes():
             self._suspects.difference_update(jobs)
             if are_stored or self._is_stopping:
@@ -163,12 +178,31 @@ class Worker:
                 self._start_or_store(jobs)
         if monotonic_s() > self._alone_until_s:
             self._suspects.clear()
+        while self._skipped and self._handlers.free_count and self._may_skip(plan):
+            self._has_skipped = True
+            self._start(self._skipped.take_next())
+            self._gather_until_s = monotonic_s() + GATHER_S
         wait_s = self._gather_until_s - monotonic_s()
         if wait_s <= 0 or self._handlers.running.isdisjoint(self._newest):
-            self._send(plan)
+            self._send({} if self._is_stopping else plan)
             wait_s = TICK_S
         if (answer := self._sessions.receive(wait_s)) is not None:
             self._take_answer(answer)
+
+    def _may_skip(self, plan: Plan) -> bool:
+        """In a test, return True if no job can come before the earliest one that waits."""
+        skipped = self._skipped
+        if skipped.has_due or skipped.is_stalled:
+            return True
+        if self._handlers.running or self._fetching or None in plan or self._unasked(plan):
+            return False
+        # At first, a fetch may be empty only because the broker is still loading the group's state.
+        return self._has_skipped or self._count_unfinished() <= len(skipped)
+
+    def _unasked(self, brokers: Iterable[Address | None]) -> list[Address]:
+        """Return the brokers that have had no fetch since a job last arrived or ended."""
+        busy_s = self._skipped.busy_s
+        return [each for each in brokers if each and self._asked_s.get(each, 0) <= busy_s]
 
     def _decide(self, job: QueueJob, error: BaseException | None) -> None:
         """Choose the acknowledgement of a job that has ended."""
@@ -178,7 +212,7 @@ class Worker:
         if isinstance(error, Retry):
             job.earlier_attempts = job.attempt
         if self._queue.is_skipping and not isinstance(error, Reject):
-            self._repeat_at_once(job, error)
+            self._repeat_in_test(job, error)
             return
         if isinstance(error, Retry):
             job.attempt += 1
@@ -202,7 +236,7 @@ class Worker:
                 "job %s failed in attempt %d: %r", job, job.attempt, error, exc_info=trace
             )
 
-    def _repeat_at_once(self, job: QueueJob, error: BaseException) -> None:
+    def _repeat_in_test(self, job: QueueJob, error: BaseException) -> None:
         """In a test, run a job again under the same lock: a release would start the backoff."""
         is_last = job.deliveries >= self._queue.attempts_max and not isinstance(error, Retry)
         if is_last or job.attempt >= SKIPPED_WAITS_MAX:
@@ -213,7 +247,12 @@ class Worker:
         if not isinstance(error, Retry):
             logger.warning("job %s failed in attempt %d: %r", job, job.attempt, error)
         job.attempt += 1
-        self._handlers.start(job)
+        if self._is_stopping:
+            job.kind = UNSTARTED  # This skips the backoff for the test's next worker.
+        elif isinstance(error, Retry):
+            self._skipped.add_retry(job, wall_ms() + math.ceil(error.after_s * 1000))
+        else:
+            self._handlers.start(job)
 
     def _send(self, plan: Plan) -> None:
         sessions = self._sessions
@@ -245,6 +284,7 @@ class Worker:
                 if any(lock.sent is None for lock in self._locks.held.values()):
                     wait_s = min(wait_s, TICK_S)
                 self._fetching.add(address)
+                self._asked_s[address] = now_s
                 sessions.fetch(
                     address,
                     places,
@@ -289,6 +329,8 @@ class Worker:
         leaders = [each for each in plan if each is not None and each not in slow]
         if not leaders or not self._handlers.free_count or self._suspects or self._fetching - slow:
             return None, 0
+        if self._skipped and (unasked := self._unasked(leaders)):
+            return unasked[0], 0
         preferred = next((each for each in leaders if each == self._preferred), leaders[0])
         others = {each: self._fetched_s.get(each, 0) for each in leaders if each != preferred}
         if not others:
@@ -330,14 +372,17 @@ class Worker:
         for place, item in answer.items.items():
             if item.error_code:
                 self._fetch_failed(place, item)
-            elif item.acquired_records:
+        # The errors come first, because they may show that the topic of a due job was deleted.
+        for place, item in answer.items.items():
+            if item.acquired_records and not item.error_code:
+                self._skipped.note_activity()
                 self._with_jobs.add(address)
                 self._preferred = address
                 jobs = []
                 for offset, job in self._fetched_jobs.of(self._sessions.key(place), item):
                     lock = Lock(job, address, now_s, item.log_epoch, job.deliveries)
                     is_new = self._locks.add(place, offset, lock)
-                    if is_new and job.kind == RENEWED:
+                    if is_new and job.kind == RENEWED and self._admit(job, place, lock):
                         jobs.append(job)
                 fetched += jobs
                 early_count = self._start_or_store(jobs, is_bulk=is_bulk)
@@ -349,6 +394,47 @@ class Worker:
             self._suspects |= suspects
             self._alone_until_s = now_s + ALONE_S_MAX
         self._gather_until_s = monotonic_s() + GATHER_S
+
+    def _admit(self, job: QueueJob, place: SharePlace, lock: Lock) -> bool:
+        """Return True if a fetched job is to be run or stored now. Otherwise take care of it."""
+        assert job.record is not None
+        try:
+            if not self._check_topic(job, place):
+                job.due_ms = wall_ms() + LOOKUP_PAUSE_MS
+                self._postponing.store([job])
+            elif self._is_stopping:
+                # Apache Kafka counts each release as an attempt, and would give this job up.
+                if not lock.is_claimable and job.deliveries >= self._queue.attempts_max:
+                    return True
+                job.kind = UNSTARTED
+            elif self._queue.is_skipping and (job.due_ms > wall_ms() or is_for_later(job.record)):
+                self._skipped.add(job, job.due_ms, published=self._skipped.now)
+            else:
+                return True
+        except Reject as rejection:
+            self._decide(job, rejection)
+        return False
+
+    def _check_topic(self, job: QueueJob, place: SharePlace) -> bool:
+        """Give a job its topic id, or check the stored one. Return False if that must wait.
+
+        Raises Reject if the topic was deleted.
+        """
+        assert job.record is not None
+        topic = job.source if job.source in self._queue.topics else self._queue.topic_of(job.source)
+        if topic is None or topic == job.source:
+            job.ids = TopicIds(place[0].hex)
+            return True
+        leader = self._sessions.leaders.current.get(TopicPartition(topic, job.record.partition))
+        topic_id = "" if leader is None else leader.topic_id.hex
+        if not job.ids.topic:
+            job.ids = TopicIds(topic_id)
+        if job.ids.topic == topic_id:
+            return True
+        is_deleted = self._deleted_topics.is_deleted(topic, job.ids)
+        if is_deleted:
+            raise Reject(f"topic {topic} was deleted while this job waited")
+        return is_deleted is not None
 
     def _start_or_store(self, jobs: Sequence[QueueJob], *, is_bulk: bool = False) -> int:
         """Return how many of the jobs are early."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from datetime import timedelta
 
 import pytest
 from mirror_helpers import Pair, create, send
@@ -20,6 +21,7 @@ from raftlog.jobs.mirror import promotion
 from raftlog.records.dead_letters.letters import OpenLetters, open_letters
 from raftlog.server.apis import share_groups
 from raftlog.testing import Cluster
+from raftlog.working.delays import SKIP_VARIABLE
 from tests.in_process import outcome_of, run_here
 from tests.waiting import PATIENT, WAIT_S, eventually
 
@@ -95,6 +97,24 @@ def test_only_unfinished_jobs_run_on_the_target(pair: Pair, queue: str, how) -> 
     assert state(pair.target, queue) == WAITING
     assert settings(pair.target, queue) == own
     assert work(pair.target, queue, 3) == [2, 8, 9]
+
+
+def test_jobs_for_later_follow_only_their_own_topic(pair: Pair, topic: str, monkeypatch) -> None:
+    jobs = []
+    options = {"group": topic, "until_empty": True, "timeout_s": WAIT_S}
+    with raftlog.Admin(pair.source, timeout_s=WAIT_S) as admin:
+        admin.create_topic(topic)
+        for value in ("old", "new"):
+            run_here("topics", "delete", topic, "--yes", "-b", pair.source)
+            admin.create_topic(topic, partitions=1)
+            admin.produce(topic, [raftlog.Record(value, not_before=timedelta(days=1))])
+            raftlog.work(topic, jobs.append, bootstrap_servers=pair.source, **options)
+    pair.copy(f"*{topic}", "--groups")
+    pair.command("promote", f"*{topic}")
+    with brokers_of(pair.target) as brokers:
+        monkeypatch.setenv(SKIP_VARIABLE, brokers.metadata().cluster_id)
+    raftlog.work(topic, jobs.append, bootstrap_servers=pair.target, **options)
+    assert [job.value for job in jobs] == [b"new"]
 
 
 @pytest.mark.parametrize("verb", ["dismiss", "retry"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 import raftlog
 from raftlog.client.profiles import Profile, Profiles, write_profiles
 from raftlog.testing import Cluster
+from raftlog.working import skipped_waits
 from tests.waiting import WAIT_S
 
 
@@ -94,3 +96,47 @@ def test_a_lasting_error_is_raised(raftlog_default_cluster: Cluster, ordered: bo
         admin.produce("jobs", ["rejected", "flaky", "patient", "broken"])
     with pytest.raises(KeyError, match=r"broken'\nJob jobs-0@3 has failed in attempt 10"):
         raftlog.work("jobs", handle, group="g", value_type=str, ordered=ordered, until_empty=True)
+
+
+def later(value: str, days: int, partition: int = 0) -> raftlog.Record:
+    return raftlog.Record(value, not_before=timedelta(days=days), partition=partition)
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_jobs_run_in_the_order_of_their_times(raftlog_default_cluster, monkeypatch, ordered):
+    ran = []
+
+    def handle(job: raftlog.JobRecord[str]) -> None:
+        if (job.data, job.attempt) == ("day 16", 1):
+            raise raftlog.Retry(timedelta(days=15))
+        ran.append(job.data)
+        if job.data == "day 13":
+            admin.produce("jobs", [later("day 15", 2, 1), raftlog.Record("same day", partition=3)])
+
+    monkeypatch.setattr(skipped_waits, "PATIENCE_S", WAIT_S)
+    raftlog_default_cluster.create_topic("jobs", partitions=4)
+    with raftlog.Admin(timeout_s=WAIT_S) as admin:
+        jobs = [later("day 14", 14), later("day 13", 13, 1), later("day 16", 1, 2)]
+        admin.produce("jobs", [*jobs, later("past", -1, 3)])
+        raftlog.work("jobs", handle, group="g", value_type=str, ordered=ordered, until_empty=True)
+    assert ran == ["past", "day 13", "same day", "day 14", "day 15", "day 16"]
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_only_an_endless_chain_of_jobs_is_cut(raftlog_default_cluster, monkeypatch, ordered):
+    ran = []
+
+    def handle(job: raftlog.JobRecord[str]) -> None:
+        ran.append(job.data)
+        if job.data == "daily":
+            admin.produce("jobs", [later("daily", 1)])
+
+    monkeypatch.setattr(skipped_waits, "PATIENCE_S", WAIT_S)
+    monkeypatch.setattr(skipped_waits, "SKIPPED_WAITS_MAX", 3)
+    raftlog_default_cluster.create_topic("jobs")
+    with raftlog.Admin(timeout_s=WAIT_S) as admin:
+        admin.produce("jobs", ["daily", *(later("once", 10 + day) for day in range(6))])
+        raftlog.work("jobs", handle, group="g", value_type=str, ordered=ordered, until_empty=True)
+    assert sorted(ran) == ["daily"] * 4 + ["once"] * 6
+    (letter,) = raftlog_default_cluster.records("dlq.g", count=1, timeout=WAIT_S)
+    assert "schedule one another" in str(letter.headers)

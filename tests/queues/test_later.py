@@ -338,6 +338,33 @@ def test_waiting_jobs_outlast_trimming_and_resets_and_become_overdue(
     assert list(map(len, drain(cluster, "kept"))) == [2_000_000]
 
 
+def test_the_jobs_of_a_deleted_topic_are_named_and_never_run(
+    cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.create_topic("gone")
+    admin.produce("gone", [Record("old", not_before=DAY)])
+    drain(cluster, "gone")
+    with pytest.warns(RuntimeWarning, match="retry.gone.__waiting.gone"):
+        admin.delete_topic("gone")
+    cluster.create_topic("gone")
+    admin.produce("gone", [Record("new", not_before=DAY)])
+    drain(cluster, "gone")
+    monkeypatch.setenv(SKIP_VARIABLE, admin.describe_cluster().id)
+    assert drain(cluster, "gone") == [b"new"]
+    (letter,) = cluster.records("dlq.gone", count=1, timeout=WAIT_S)
+    assert letter.value == b"old"
+    assert "topic gone was deleted" in str(letter.headers)
+
+    _, advice = run_here("topics", "delete", "gone", "--yes", "-b", cluster.bootstrap_servers)
+    follow(cluster, advice, "--yes")
+    assert not [name for name in cluster.newest_image().topics if name.startswith("retry.gone")]
+
+
+@pytest.mark.parametrize(("after", "after_s"), [(DAY, 86_400), (-DAY, 0), (-0.01, 0), (2, 2)])
+def test_a_retry_takes_a_timedelta_and_the_past_means_now(after: Any, after_s: int) -> None:
+    assert Retry(after).after_s == after_s
+
+
 def test_a_test_waits_for_nothing(
     cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -280,7 +280,7 @@ def test_one_request_serves_a_round_of_quick_jobs(monkeypatch: pytest.MonkeyPatc
         with working(cluster.bootstrap_servers, "jobs", id, threads=32):
             cluster.wait_until_consumed("jobs", timeout=WAIT_S)
         requests = Counter(each.api_key for each in cluster.transcript().exchanges)
-    assert requests[ApiKey.SHARE_ACKNOWLEDGE] == 1  # It ends the session.
+    assert requests[ApiKey.SHARE_ACKNOWLEDGE] in (1, 2)  # They end the fetch and the session.
     assert requests[ApiKey.SHARE_FETCH] < 40
 
 

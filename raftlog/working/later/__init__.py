@@ -9,5 +9,6 @@ bulk_fetches.py decides when the worker fetches more jobs than it has free threa
 mover.py        moves the jobs whose wait has ended
 move_session.py keeps their locks during a move, also through a change of leader
 writer.py       creates the topics, and writes each job to the partition for its time
+deleted_topics.py   recognizes the jobs of a topic that was deleted
 first_positions.py  makes sure that a group which starts at `latest` skips no job there
 """

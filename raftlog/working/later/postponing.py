@@ -182,4 +182,4 @@ class Postponing:
 
 def _as_waiting(job: QueueJob) -> WaitingJob:
     assert job.record is not None
-    return WaitingJob(job.record, job.due_ms, job.earlier_attempts)
+    return WaitingJob(job.record, job.due_ms, job.earlier_attempts, ids=job.ids)

@@ -18,6 +18,7 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.acls import Operation
 from raftlog.protocol.batches import Compression, Record
 from raftlog.records.dead_letters.retrying import BATCH_BYTES_MAX, TOPIC_CONFIGS
+from raftlog.records.identity import identity_of
 from raftlog.records.text.lines import Consumed
 from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for
 from raftlog.system.clocks import wall_ms
@@ -45,6 +46,7 @@ class Writer:
         self._queue = queue
         self.created: set[LaterTopics] = set()  # They exist, and this user may use them.
         self._starts_at_earliest = False
+        self._due_ids: dict[tuple[LaterTopics, str], str] = {}
         self._clients: dict[TopicPartition, PartitionClient] = {}
 
     def prepare(self, topics: LaterTopics) -> None:
@@ -79,6 +81,17 @@ class Writer:
             logger.info("created the topic %s, for jobs for later", topic)
             brokers.retry(require_topic)
 
+    def _with_due_id(self, topics: LaterTopics, job: WaitingJob) -> WaitingJob:
+        if job.ids.due or not job.ids.topic:
+            return job
+        # A topic that was created again may have a new due topic too.
+        key = topics, job.ids.topic
+        if key not in self._due_ids:
+            if (due := identity_of(self._brokers, topics.due)) is None:
+                raise Unreachable(f"the brokers do not know the topic {topics.due}")
+            self._due_ids[key] = due.topic_id
+        return job._replace(ids=job.ids._replace(due=self._due_ids[key]))
+
     def write(self, topics: LaterTopics, jobs: Iterable[WaitingJob]) -> Iterator[list[int]]:
         """Write the jobs, and yield their indexes after each batch that is stored."""
         self.prepare(topics)
@@ -86,7 +99,7 @@ class Writer:
         records = []
         places = []
         for index, job in enumerate(jobs):
-            records.append(job.stored(now_ms=now_ms))
+            records.append(self._with_due_id(topics, job).stored(now_ms=now_ms))
             if self._queue.is_early(job.due_ms, now_ms=now_ms):
                 place = topics.waiting, partition_for(job.due_ms - now_ms)
             else:

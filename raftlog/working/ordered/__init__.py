@@ -5,4 +5,5 @@ partition.py     one partition's fetched records, its position, and the record t
 crash_search.py  finds a record that kills its worker
 member.py        the heartbeats and commits of a member of the group
 group.py         checks the group, and writes its dead letters
+skipping.py      in a test, lets waiting partitions continue in the order of their times
 """

@@ -30,6 +30,7 @@ from raftlog.system.clocks import monotonic_s, wall_ms
 from ..fetched_jobs import as_original
 from ..handlers import Reject
 from ..locks import Job
+from ..skipped_waits import is_for_later
 from .crash_search import SINGLES_MIN, CrashSearch
 
 TURN_S: Final = 0.05  # After this, other partitions get the thread.
@@ -172,11 +173,19 @@ class Partition(Job):
     def _may_continue(self) -> bool:
         if not self.records or self._should_stop():
             return False
+        if self._skips_waiting and self.first_wait_end_ms():
+            return False
         self._load()
         try:
             return not self.is_early(self._not_before_ms())
         except ValueError:
             return False  # `plan_turn` rejects it.
+
+    def first_wait_end_ms(self) -> int:
+        """Return the time of the next record, if it is a job for later that has not run. Else 0."""
+        self._load()
+        assert self.record is not None
+        return self._not_before_ms() if self.attempt == 1 and is_for_later(self.record) else 0
 
     def _not_before_ms(self) -> int:
         """Return 0 for a record without a time. Raises ValueError."""

@@ -44,10 +44,12 @@ from ..decoding import InvalidValue
 from ..delays import Retry
 from ..group_setup import Queue
 from ..handlers import GRACE_S_MIN, Handlers, Reject, failure_of
-from ..worker import SKIPPED_WAITS_MAX, TICK_S
+from ..skipped_waits import SKIPPED_WAITS_MAX
+from ..worker import TICK_S
 from .group import RETRY_S, OrderedGroup
 from .member import Member, MustRejoin
 from .partition import Partition
+from .skipping import Skipping
 
 SYNC_S: Final = 0.5  # Between commits and heartbeats. A crash repeats the records of this time.
 # An offset's retention counts from its commit. Without a refresh, that of a quiet partition would
@@ -82,6 +84,7 @@ class OrderedWorker:
         self._partitions: dict[TopicPartition, Partition] = {}
         self._may_have_gaps = cache(partial(may_have_gaps, self._brokers.session))
         self._sync_due_s = 0.0
+        self._skipping = Skipping(self._brokers, must_end=queue.must_end)
         self._skips: set[Skip] = set()
         self._skips_due_s = 0.0
         self._checked_waits: dict[TopicPartition, tuple[int, int]] = {}
@@ -142,6 +145,7 @@ class OrderedWorker:
             # A worker that ends with an error must still see its running records end.
             for partition, error in self._handlers.take_ended():
                 assert isinstance(partition, Partition)
+                self._skipping.waits.note_activity()
                 if error is not None:
                     self._fail(partition, error)
             if monotonic_s() >= self._sync_due_s:
@@ -175,6 +179,11 @@ class OrderedWorker:
 
     def _start_turns(self) -> None:
         planned = self._plan_turns()
+        if self._queue.is_skipping and not planned and self._handlers.free_count:
+            is_busy = bool(self._handlers.running)
+            if self._skipping.advance(self._partitions.values(), is_busy=is_busy):
+                planned = self._plan_turns()
+                self._fetcher.wake()  # Another partition may wait for the same time.
         if self._is_synced and not all(each.is_turn_announced() for each in planned):
             self._sync()
         for partition in planned:
@@ -202,10 +211,17 @@ class OrderedWorker:
             has_thread = len(planned) < self._handlers.free_count
             if partition.rejection is not None:
                 self._fail(partition, partition.rejection)
-            elif has_thread and not must_wait and partition.unpack() and partition.plan_turn():
+            elif has_thread and not must_wait and self._plan_turn(partition):
                 planned.append(partition)
             self._limit_buffer(partition)
         return planned
+
+    def _plan_turn(self, partition: Partition) -> bool:
+        if not partition.unpack():
+            return False
+        if self._queue.is_skipping and self._skipping.must_wait(partition):
+            return False
+        return partition.plan_turn()
 
     def _is_skipped(self, partition: Partition) -> bool:
         return (
