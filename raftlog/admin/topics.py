@@ -7,8 +7,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from raftlog.admin.queries.offsets import known_bounds
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, InvalidArgument
+from raftlog.client.parallel import both
 from raftlog.client.program_warnings import warn_program
 from raftlog.ids import TopicPartition, format_uuid
 
@@ -28,7 +30,6 @@ from .overtaking import partition_warnings
 from .queries import topics as requests
 from .queries.archive import TIERED
 from .queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
-from .queries.offsets import EARLIEST, LATEST, known_offsets
 from .queries.partitions import find_topics, health_of, is_internal, topics_of
 from .queries.reassignments import count_added
 from .retry_topics import left_jobs_warning
@@ -343,18 +344,21 @@ def _summary_of(topic: Fields, added: Mapping[TopicPartition, int]) -> TopicSumm
 
 def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescription | ClientError]:
     """Return each topic or its error, with one request of each kind for all of them."""
-    found = requests.describe_topics(brokers, names)
+    leaders = brokers.leaders(names)
+    with_leader = [key for key, leader in leaders.items() if not isinstance(leader, ClientError)]
+
+    def ask_any_broker() -> tuple[
+        dict[str, Fields | ClientError], dict[Resource, list[Fields] | ClientError]
+    ]:
+        found = requests.describe_topics(brokers, names)
+        existing = [name for name, topic in found.items() if not isinstance(topic, ClientError)]
+        resources = [Resource(TOPIC, name) for name in existing]
+        return found, describe_several(brokers, resources) if resources else {}
+
+    (found, configs), (starts, ends) = both(
+        ask_any_broker, lambda: known_bounds(brokers, with_leader, leaders=leaders)
+    )
     topics = [topic for topic in found.values() if not isinstance(topic, ClientError)]
-    with_leader = [
-        TopicPartition(topic.name, partition.partition_index)
-        for topic in topics
-        for partition in topic.partitions
-        if partition.leader_id >= 0
-    ]
-    starts = known_offsets(brokers, with_leader, EARLIEST)
-    ends = known_offsets(brokers, with_leader, LATEST)
-    resources = [Resource(TOPIC, topic.name) for topic in topics]
-    configs = describe_several(brokers, resources) if resources else {}
     added = count_added(brokers, topics)
 
     def description_of(topic: Fields) -> TopicDescription | ClientError:

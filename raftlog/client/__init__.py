@@ -11,7 +11,10 @@ Where the cluster is, and how to log in
 
 Requests
     brokers.py          sends each request to the right broker, and retries it
+    connecting.py       opens connections, and notices that a broker has vanished
+    known_brokers.py    the brokers that a session has seen, and their recent failures
     wire.py             one blocking connection
+    parallel.py         asks several brokers at the same time
     deadlines.py        one deadline for all the waits of a call
     topic_changes.py    when this process last changed a topic
     kafka_releases.py   which release of Kafka a request needs, for errors

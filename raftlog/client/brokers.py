@@ -3,17 +3,21 @@
 Each request goes to the broker that can answer it. It is retried while the leader, the coordinator
 or the controller is changing.
 
+A raftlog broker that is cut off from its cluster has stale metadata. It says so by closing a
+connection at the second Metadata request. This client then asks another broker.
+
 The tools use this client because confluent-kafka's AdminClient lacks many requests. It negotiates
 API versions, so it works with any Kafka cluster.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
@@ -22,8 +26,10 @@ from raftlog.ids import NO_NODE, TopicPartition
 from raftlog.system.clocks import monotonic_s
 from raftlog.text.addresses import Server
 
+from .connecting import connect_to_any, open_connection
 from .deadlines import limited
-from .errors import ClientError, Refused, Unreachable
+from .errors import ClientError, NoAnswer, Refused, Unreachable
+from .known_brokers import Address
 from .lookups import (
     GROUP,
     addresses_in,
@@ -32,7 +38,8 @@ from .lookups import (
     leaders_in,
     metadata_request,
 )
-from .session import CONNECT_TIMEOUT_S_MAX, RETRY_PAUSE_S, Session
+from .parallel import in_parallel
+from .session import RETRY_PAUSE_S, Session
 from .wire import WireClient, check, error_of
 
 if TYPE_CHECKING:
@@ -43,6 +50,8 @@ SEVERAL_COORDINATORS_VERSION: Final = 4
 SERVER_SHARE: Final = 0.8
 # A request waits this long for a connection that another thread uses. Then it opens its own.
 BUSY_S_MAX: Final = 0.5
+# A broker that has answered a second Metadata request counts as up to date for this long.
+CONFIRMED_S: Final = 3.0
 
 RETRIABLE_CODES: Final = frozenset(
     {
@@ -77,12 +86,13 @@ class Brokers:
     def __init__(self, session: Session) -> None:
         self.timeout_s = self.retry_s = session.timeout_s
         self.session = session
-        # By node id. None is for requests that any broker can answer: see `_connect_to_any`.
+        # By node id. None is for requests that any broker can answer: see `connect_to_any`.
         self._clients: dict[int | None, WireClient] = {}
         self._addresses: dict[int, tuple[str, int]] = {}
         self._cluster_id: str | None = None  # The cluster to which the addresses belong.
-        # The servers that have failed to answer, the latest last.
-        self._silent: list[tuple[str, int]] = []
+        # The connection that has answered the last Metadata request, and the time of that.
+        self._confirmed: WireClient | None = None
+        self._confirmed_s = -math.inf
         self._locks: dict[int | None, threading.Lock] = {}  # One for each of `_clients`.
         self._process_id = os.getpid()
 
@@ -131,6 +141,8 @@ class Brokers:
         Raises Unreachable, ClientError. If the request is not `repeatable`, a lost response raises
         a plain ClientError. `retry` then does not resend it, because it may have been carried out.
         """
+        if node_id is None:
+            self._leave_stale_broker()
         with self._connection(node_id) as client:
             # This is outside the `try`. If it fails, the request was not sent and is safe to retry.
             client.supported_versions()
@@ -142,6 +154,18 @@ class Brokers:
                 if repeatable:
                     raise
                 raise ClientError(f"{error}; the request may have been carried out") from None
+
+    def pipeline(
+        self,
+        api_key: int,
+        requests: Sequence[Mapping[str, Any]],
+        *,
+        node_id: int,
+        version_min: int = 0,
+    ) -> list[Fields]:
+        """Send several repeatable requests to one broker in one round trip. See `ask`."""
+        with self._connection(node_id) as client:
+            return client.pipeline(api_key, requests, version_min=version_min)
 
     def ask_all(
         self, api_key: int, fields: Mapping[str, Any], *, version_min: int = 0
@@ -156,19 +180,33 @@ class Brokers:
             check(answer.error_code)
             return answer
 
-        return self.retry(lambda: {node_id: ask(node_id) for node_id in self.node_ids()})
+        return self.retry(lambda: in_parallel(ask, self.node_ids()))
 
     def client(self, node_id: int | None = None) -> WireClient:
         """Return the connection to one broker, or to any broker if `node_id` is None.
 
         Raises Unreachable, ClientError.
         """
+        if node_id is None:
+            self._leave_stale_broker()
+        return self._kept_client(node_id)
+
+    def take_connections(self) -> list[WireClient]:
+        """Hand over the idle connections to single brokers. The caller must close them."""
+        self._leave_to_parent()
+        taken = []
+        for node_id, lock in list(self._locks.items()):
+            if node_id is not None and not lock.locked():
+                with lock:
+                    if client := self._clients.pop(node_id, None):
+                        taken.append(client)
+        return taken
+
+    def _kept_client(self, node_id: int | None) -> WireClient:
         self._leave_to_parent()
         if client := self._clients.get(node_id):
             if client.is_usable():
                 return client
-            if node_id is None and client.has_timed_out:
-                self._note_silent(client.server)
             client.close()
             if self._clients.get(node_id) is client:
                 self._clients.pop(node_id, None)
@@ -182,12 +220,29 @@ class Brokers:
 
     @contextmanager
     def _connection(self, node_id: int | None) -> Iterator[WireClient]:
+        """Yield a connection for one request, and note if its server fails."""
+        with self._idle_connection(node_id) as client:
+            try:
+                yield client
+            except Unreachable as error:
+                self._note_failure(client.server, error)
+                raise
+
+    def _note_failure(self, server: Address, error: Unreachable) -> None:
+        is_silent = isinstance(error, NoAnswer)
+        self.session.known.note_failure(server, is_silent=is_silent)
+        # The next request looks for the server's successor. It must not wait for the same server.
+        if is_silent and (kept := self._clients.get(None)) and kept.server == server:
+            kept.abandon()
+
+    @contextmanager
+    def _idle_connection(self, node_id: int | None) -> Iterator[WireClient]:
         """Yield the kept connection, or a temporary one if another thread keeps that busy."""
         self._leave_to_parent()
         lock = self._locks.setdefault(node_id, threading.Lock())
         if lock.acquire(timeout=limited(BUSY_S_MAX)):
             try:
-                yield self.client(node_id)
+                yield self._kept_client(node_id)
             finally:
                 lock.release()
         else:
@@ -202,88 +257,19 @@ class Brokers:
             self._process_id = os.getpid()
 
     def _connect(self, node_id: int | None) -> WireClient:
-        return self._connect_to_any() if node_id is None else self._connect_to(node_id)
-
-    def _open(self, address: tuple[str, int], *, timeout_s: float) -> WireClient:
-        return WireClient(
-            *address,
-            timeout_s=timeout_s,
-            login=self.session.login,
-            config_argument=self.session.config_argument,
-        )
+        if node_id is None:
+            return connect_to_any(self.session, timeout_s=self.timeout_s)
+        return self._connect_to(node_id)
 
     def _connect_to(self, node_id: int) -> WireClient:
         address = self._address(node_id)
         try:
-            return self._open(address, timeout_s=self.timeout_s)
+            return open_connection(self.session, address, timeout_s=self.timeout_s)
         except Unreachable as error:
+            self._note_failure(address, error)
             raise Unreachable(
                 f"broker {node_id} can't be reached at the address that it advertises, {error}"
             ) from None
-
-    def _connect_to_any(self) -> WireClient:
-        """Connect to a bootstrap server.
-
-        If none answers, use a broker from the last metadata, as Kafka's clients do. A frozen server
-        still accepts connections. So if there are several servers, each gets a short probe first.
-        """
-        given = self._bootstrap_servers()
-        # Without a cluster id, `_probe` could not tell whether an address has changed its owner.
-        known = []
-        if self._cluster_id:
-            known = [address for address in self._addresses.values() if address not in given]
-        probe_s = min(limited(self.timeout_s) / (len(given) + len(known)), CONNECT_TIMEOUT_S_MAX)
-
-        if known:
-            deadline_s = monotonic_s() + limited(self.timeout_s)
-            for server in sorted(given + known, key=self._silence_rank):
-                if monotonic_s() >= deadline_s:
-                    break
-                if client := self._probe(server, probe_s, is_given=server in given):
-                    return client
-
-        # A failed probe marks its server as silent, so this loop probes each server at most once.
-        while True:
-            server = self.session.reach(last=[each for each in self._silent if each in given])
-            if server in self._silent or len(given) <= 1:
-                return self._open(server, timeout_s=self.timeout_s)
-            if client := self._probe(server, probe_s, is_given=True):
-                return client
-
-    def _silence_rank(self, server: tuple[str, int]) -> int:
-        """Return a sort key: healthy servers come first, and the most recent failure last."""
-        return self._silent.index(server) if server in self._silent else -1
-
-    def _probe(
-        self, server: tuple[str, int], timeout_s: float, *, is_given: bool
-    ) -> WireClient | None:
-        """Return a connection if the server answers in time.
-
-        Unless the user gave its address, it must still belong to the same cluster.
-        """
-        try:
-            with ExitStack() as unless_used:
-                client = unless_used.enter_context(self._open(server, timeout_s=timeout_s))
-                client.supported_versions()
-                if is_given or self._is_same_cluster(client):
-                    unless_used.pop_all()
-                    client.timeout_s = self.timeout_s
-                    return client
-        except ClientError as error:
-            if is_given and not isinstance(error, Unreachable):
-                raise
-        self._note_silent(server)
-        return None
-
-    def _is_same_cluster(self, client: WireClient) -> bool:
-        metadata = client.request(ApiKey.METADATA, metadata_request(()))
-        return getattr(metadata, "cluster_id", None) == self._cluster_id
-
-    def _note_silent(self, server: tuple[str, int]) -> None:
-        self._silent = [*(other for other in self._silent if other != server), server]
-
-    def _bootstrap_servers(self) -> list[tuple[str, int]]:
-        return [(server.host, server.port) for server in self.session.servers]
 
     def live_session(self) -> Session:
         """Return the session for clients with their own connections.
@@ -294,7 +280,7 @@ class Brokers:
         if not self._cluster_id:
             return self.session
         with suppress(Unreachable), self._connection(None) as client:
-            if client.server not in self._bootstrap_servers():
+            if client.server not in self.session.addresses:
                 return replace(self.session, bootstrap_servers=str(Server(*client.server)))
         return self.session
 
@@ -303,10 +289,51 @@ class Brokers:
 
         `may_create` creates missing topics if auto.create.topics.enable allows it.
         """
-        answer = self.ask(ApiKey.METADATA, metadata_request(topics, may_create=may_create))
-        self._addresses = addresses_in(answer)
-        self._cluster_id = getattr(answer, "cluster_id", None)
-        return answer
+        request = metadata_request(topics, may_create=may_create)
+        cut_off: set[Address] = set()  # The servers that have closed the connection.
+        knows_others = bool(self.session.known.addresses)
+        while True:
+            with self._connection(None) as client:
+                if client.server not in cut_off:
+                    if (answer := self._current_metadata(client, request)) is not None:
+                        return self._learn(client, answer)
+                    cut_off.add(client.server)
+                    continue
+                stale = self._learn(client, client.request(ApiKey.METADATA, request))
+                if knows_others:  # None of them is better.
+                    return stale
+                knows_others = True
+                client.abandon()
+
+    def _current_metadata(self, client: WireClient, request: Mapping[str, Any]) -> Fields | None:
+        """Return None if the broker closes the connection instead of confirming its answer."""
+        client.supported_versions()
+        requests = [request] if client is self._confirmed else [request, metadata_request(())]
+        try:
+            return client.pipeline(ApiKey.METADATA, requests)[0]
+        except NoAnswer:
+            raise
+        except Unreachable as error:
+            self._note_failure(client.server, error)
+            return None
+
+    def _learn(self, client: WireClient, metadata: Fields) -> Fields:
+        self._addresses = addresses_in(metadata)
+        self._cluster_id = getattr(metadata, "cluster_id", None)
+        self._confirmed = client
+        self._confirmed_s = monotonic_s()
+        self.session.known.learn(metadata)
+        return metadata
+
+    def _leave_stale_broker(self) -> None:
+        """Move to another broker if the one for general requests is cut off."""
+        with self._connection(None) as client:
+            is_same = self._confirmed is not None and self._confirmed.server == client.server
+            if is_same and monotonic_s() - self._confirmed_s < CONFIRMED_S:
+                return
+            if not client.supports(ApiKey.METADATA):  # It is a controller.
+                return
+        self.metadata(())
 
     def node_ids(self) -> list[int]:
         """Return the ids of the live brokers."""
@@ -424,8 +451,8 @@ class Brokers:
     ) -> dict[TopicPartition, T | ClientError]:
         """Ask the leader of each partition, and return each partition's result or error.
 
-        `ask` sends one request to one node, about the partitions that it leads. Pass `leaders` if
-        they were just looked up, to save a Metadata request.
+        `ask` sends one request to one node, about the partitions that it leads. It is called for
+        all leaders in parallel. Pass `leaders` if they were just looked up, to save a request.
 
         A partition is retried for up to `self.retry_s` if its leader is unreachable, or answers
         with one of `retried_codes`. The argument `retry_s` can shorten that time.
@@ -463,11 +490,14 @@ class Brokers:
         missing = [partition for partition, outcome in outcomes.items() if outcome is NO_PARTITION]
         outcomes |= self._forbidden(missing)
 
-        for node_id, items in by_leader.items():
+        def ask_leader(node_id: int) -> Mapping[TopicPartition, T | ClientError]:
             try:
-                outcomes.update(ask(node_id, items))
+                return ask(node_id, by_leader[node_id])
             except Unreachable as error:
-                outcomes.update(dict.fromkeys(items, error))
+                return dict.fromkeys(by_leader[node_id], error)
+
+        for answers in in_parallel(ask_leader, by_leader).values():
+            outcomes.update(answers)
         return outcomes
 
     def _forbidden(self, missing: Sequence[TopicPartition]) -> dict[TopicPartition, ClientError]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import socket
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -23,6 +23,7 @@ from raftlog.text.addresses import PORT_DEFAULT, PROTOCOLS, Server, servers_text
 
 from .deadlines import limited
 from .errors import ClientError, InvalidArgument, NoLocalCluster, Unreachable, reason_of
+from .known_brokers import Address, KnownBrokers
 from .progress import Status
 
 if TYPE_CHECKING:
@@ -40,6 +41,8 @@ RETRY_PAUSE_S: Final = 0.1
 # librdkafka waits half of this between its first connections. Its default of 100 makes each command
 # 40 ms slower.
 RECONNECT_MS: Final = 20
+COORDINATOR_QUERY_MS: Final = 1000
+SOCKET_TIMEOUT_S_MAX: Final = 60.0  # librdkafka's default.
 CLIENT_ID: Final = "raftlog-cli"
 INLINE: Final = "client_config"  # What errors call client properties that are not in a file.
 CONFIG_OPTION: Final = "--config"
@@ -133,14 +136,28 @@ class Session:
             )
         return servers
 
-    def reach(self, *, last: Sequence[tuple[str, int]] = ()) -> tuple[str, int]:
-        """Return the first bootstrap server that accepts a connection.
+    @property
+    def addresses(self) -> list[Address]:
+        """The hosts and ports of `servers`."""
+        return [(server.host, server.port) for server in self.servers]
 
-        The servers in `last` are tried after the others. Raises Unreachable after `timeout_s`, and
+    @cached_property
+    def known(self) -> KnownBrokers:
+        return KnownBrokers()
+
+    def reach(self) -> Address:
+        """Return the first bootstrap server that accepts a connection. See `connect`."""
+        server, connected = self.connect()
+        connected.close()
+        return server
+
+    def connect(self) -> tuple[Address, socket.socket]:
+        """Return the first bootstrap server that accepts a connection, and that connection.
+
+        Servers that have failed lately are tried last. Raises Unreachable after `timeout_s`, and
         InvalidArgument if a bootstrap server is wrong.
         """
-        given = [(server.host, server.port) for server in self.servers]
-        servers = [server for server in given if server not in last] + list(last)
+        servers = self.known.best_first(self.addresses)
         started = monotonic_s()
         limit_s = limited(self.timeout_s)
         reasons: dict[tuple[str, int], str] = {}
@@ -150,11 +167,13 @@ class Session:
                 left_s = started + limit_s - monotonic_s()
                 timeout_s = max(0.05, min(left_s, CONNECT_TIMEOUT_S_MAX))
                 try:
-                    sockets.connect(*server, timeout_s=timeout_s).close()
+                    connected = sockets.connect(*server, timeout_s=timeout_s)
                     status.clear()
-                    return server
+                    return server, connected
                 except OSError as error:
                     reasons[server] = _connection_reason(error)
+                    if isinstance(error, TimeoutError):
+                        self.known.note_failure(server, is_silent=True)
 
             elapsed_s = monotonic_s() - started
             tried = ", ".join(
@@ -181,7 +200,14 @@ class Session:
             from confluent_kafka import Consumer
 
         self.reach()
-        return Consumer(self._client_settings() | settings, logger=_silent_logger())
+        # By default, librdkafka waits for a vanished coordinator until the session expires.
+        timeout_ms = round(1000 * min(max(self.timeout_s, TIMEOUT_S_DEFAULT), SOCKET_TIMEOUT_S_MAX))
+        failover = {
+            "coordinator.query.interval.ms": COORDINATOR_QUERY_MS,
+            "socket.timeout.ms": timeout_ms,
+            "socket.connection.setup.timeout.ms": timeout_ms,
+        }
+        return Consumer(self._client_settings() | failover | settings, logger=_silent_logger())
 
     def _client_settings(self) -> dict[str, Any]:
         security = {} if self.login is None else self.login.librdkafka()

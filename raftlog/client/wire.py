@@ -13,14 +13,14 @@ import socket
 import ssl
 import struct
 import threading
-from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from raftlog.codes import ApiKey, Code
 from raftlog.system import sockets
 from raftlog.system.clocks import monotonic_s
 
-from .deadlines import limited
+from .deadlines import WAIT_S_MIN, limited, until
 from .errors import (
     BadClientFile,
     ClientError,
@@ -44,6 +44,11 @@ ERROR_CODE: Final = slice(4, 6)  # In a response to ApiVersions, after the corre
 # A login is renewed after this share of its lifetime, so that the last request still ends in time.
 RENEWAL_SHARE: Final = 0.7
 RESPONSE_BYTES_MAX: Final = 100 * 1024 * 1024
+# Kafka reads the next request only after its response is read. So it must fit into the buffers.
+PIPELINED_BYTES_MAX: Final = 32 * 1024
+# After this silence, ask whether the server has vanished. A cluster notices that after 2 s.
+SILENCE_S: Final = 2.0
+SILENCE_GROWTH: Final = 1.3  # Ask again when the silence has grown by this factor.
 ALLOW: Final = "an administrator can allow it with `raftlog acls allow`"
 # Messages for the errors whose names in Kafka do not explain them.
 MEANINGS: Final[Mapping[int, str]] = {
@@ -77,6 +82,12 @@ CLIENT_SOFTWARE: Final[Mapping[str, str]] = {
     "client_software_version": "0",
 }
 
+T = TypeVar("T")
+
+
+class _Vanished(TimeoutError):
+    """A wait has ended before its timeout, because the server has vanished."""
+
 
 class WireClient:
     """One connection, with one request at a time: threads take turns.
@@ -92,15 +103,18 @@ class WireClient:
         timeout_s: float,
         login: ClientLogin | None = None,
         config_argument: str = CONFIG_OPTION,
+        connected: socket.socket | None = None,
+        has_vanished: Callable[[], bool] | None = None,
     ) -> None:
         """Connect, and log in if the cluster needs that.
 
-        Errors name `config_argument` as the way to give a login.
+        Errors name `config_argument` as the way to give a login. `connected` is a new socket to
+        this server, if the caller has one. If `has_vanished` returns True, a long wait ends early.
         """
         self.server = host, port
         self.address = f"{host}:{port}"
         self.timeout_s = timeout_s
-        self.has_timed_out = False
+        self._has_vanished = has_vanished
         # True after a failed or interrupted request, whose response may still arrive.
         self._is_broken = False
         self._lock = threading.Lock()
@@ -111,7 +125,11 @@ class WireClient:
         self._versions: dict[int, tuple[int, int]] = {}
         timeout_s = limited(timeout_s)
         try:
-            self._socket = sockets.connect(host, port, timeout_s=timeout_s)
+            self._socket = connected or self._wait(
+                lambda wait_s: sockets.connect(host, port, timeout_s=wait_s),
+                monotonic_s() + timeout_s,
+            )
+            self._socket.settimeout(timeout_s)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if login is not None:
                 self._log_in(login, host)
@@ -178,6 +196,10 @@ class WireClient:
     def close(self) -> None:
         self._socket.close()
 
+    def abandon(self) -> None:
+        """Make the connection unusable, unless another thread's request is still answered."""
+        self._is_broken = True
+
     @contextlib.contextmanager
     def _turn(self) -> Iterator[None]:
         """Wait until no other thread uses the connection. Raises NoAnswer at the deadline."""
@@ -232,6 +254,21 @@ class WireClient:
 
         Raises ClientError if the server does not support one that is needed.
         """
+        return self._ask(api_key, self._version_of(api_key, version_min, version_max), fields)
+
+    def pipeline(
+        self, api_key: int, requests: Sequence[Mapping[str, Any]], *, version_min: int = 0
+    ) -> list[Fields]:
+        """Do what `request` does for several requests, in one round trip."""
+        version = self._version_of(api_key, version_min, None)
+        frames = [self._encode(api_key, version, fields) for fields in requests]
+        if sum(map(len, frames[1:])) <= PIPELINED_BYTES_MAX:
+            answers = self._exchange(*frames)
+        else:
+            answers = [answer for frame in frames for answer in self._exchange(frame)]
+        return [self._decode(api_key, version, answer) for answer in answers]
+
+    def _version_of(self, api_key: int, version_min: int, version_max: int | None) -> int:
         from raftlog.protocol.messages import API_VERSIONS, api_name
 
         supported = self.supported_versions()
@@ -256,7 +293,7 @@ class WireClient:
                 f"{self.address} supports versions {lowest} to {highest} of {api_name(api_key)}, "
                 f"not {needed_lowest} to {needed_highest}{hint}"
             )
-        return self._ask(api_key, version, fields)
+        return version
 
     def supports(self, api_key: int, version: int = 0) -> bool:
         """True if the server has this version of an API, or a later one."""
@@ -280,7 +317,15 @@ class WireClient:
         return self._versions
 
     def _ask(self, api_key: int, version: int, fields: Mapping[str, Any]) -> Fields:
-        from raftlog.protocol.messages import MalformedFrame, decode_response, encode_request
+        (answer,) = self._exchange(self._encode(api_key, version, fields))
+        # Kafka before 2.4 refuses our ApiVersions, with a response in version 0 (KIP-511).
+        is_refused = int.from_bytes(answer[ERROR_CODE]) == Code.UNSUPPORTED_VERSION
+        if api_key == ApiKey.API_VERSIONS and version > 0 and is_refused:
+            return self._ask(api_key, 0, fields)
+        return self._decode(api_key, version, answer)
+
+    def _encode(self, api_key: int, version: int, fields: Mapping[str, Any]) -> bytes:
+        from raftlog.protocol.messages import encode_request
 
         try:
             frame = encode_request(api_key, version, next(self._correlation_ids), CLIENT_ID, fields)
@@ -289,18 +334,18 @@ class WireClient:
             raise InvalidArgument(
                 "a number is too large for Kafka's protocol: ids have 32 bits, offsets and times 64"
             ) from None
-        answer = self._exchange(frame)
-        # Kafka before 2.4 refuses our ApiVersions, with a response in version 0 (KIP-511).
-        is_refused = int.from_bytes(answer[ERROR_CODE]) == Code.UNSUPPORTED_VERSION
-        if api_key == ApiKey.API_VERSIONS and version > 0 and is_refused:
-            return self._ask(api_key, 0, fields)
+        return struct.pack(">i", len(frame)) + frame
+
+    def _decode(self, api_key: int, version: int, answer: bytes) -> Fields:
+        from raftlog.protocol.messages import MalformedFrame, decode_response
+
         try:
             _, decoded = decode_response(api_key, version, answer)
         except MalformedFrame as error:
             raise ClientError(f"{self.address}: {error}") from None
         return decoded
 
-    def _exchange(self, frame: bytes) -> bytes:
+    def _exchange(self, *frames: bytes) -> list[bytes]:
         with self._turn():
             if self._is_broken:
                 raise Unreachable(f"{self.address}: connection closed")
@@ -310,31 +355,67 @@ class WireClient:
             # next request would read the response to this one.
             self._is_broken = True
             try:
-                self._socket.settimeout(timeout_s)
-                self._socket.sendall(struct.pack(">i", len(frame)) + frame)
-                (size,) = struct.unpack(">i", self._read(4, deadline))
-                if not 0 < size <= RESPONSE_BYTES_MAX:
-                    raise ClientError(f"{self.address} does not speak Kafka's protocol")
-                answer = self._read(size, deadline)
+                self._write(b"".join(frames), deadline)
+                answers = [self._read_frame(deadline) for _ in frames]
             except OSError as error:
-                self.has_timed_out = isinstance(error, TimeoutError)
                 self.close()
                 raise self._unreachable(error, timeout_s) from None
             self._is_broken = False
-            return answer
+            return answers
+
+    def _write(self, data: bytes, deadline: float) -> None:
+        rest = memoryview(data)
+
+        def send(wait_s: float) -> int:
+            self._socket.settimeout(wait_s)
+            return self._socket.send(rest)
+
+        while rest:
+            rest = rest[self._wait(send, deadline) :]
+
+    def _read_frame(self, deadline: float) -> bytes:
+        (size,) = struct.unpack(">i", self._read(4, deadline))
+        if not 0 < size <= RESPONSE_BYTES_MAX:
+            raise ClientError(f"{self.address} does not speak Kafka's protocol")
+        return self._read(size, deadline)
 
     def _read(self, size: int, deadline: float) -> bytes:
+        def receive(wait_s: float) -> bytes:
+            self._socket.settimeout(wait_s)
+            return self._socket.recv(size)
+
         parts = []  # Joining them once saves a copy, which is 5% of the time of `raftlog.read`.
         while size:
-            self._socket.settimeout(max(0.001, deadline - monotonic_s()))
-            part = self._socket.recv(size)
+            part = self._wait(receive, deadline)
             if not part:
                 raise ConnectionResetError("connection closed")
             parts.append(part)
             size -= len(part)
         return b"".join(parts)
 
+    def _wait(self, step: Callable[[float], T], deadline_s: float) -> T:
+        """Repeat a socket call until it does not time out. `step` gets its timeout.
+
+        Raises TimeoutError at the deadline, or when the server has vanished.
+        """
+        began_s = monotonic_s()
+        wait_s = math.inf if self._has_vanished is None else SILENCE_S
+        while True:
+            left_s = max(WAIT_S_MIN, deadline_s - monotonic_s())
+            try:
+                return step(min(wait_s, left_s))
+            except TimeoutError as error:
+                # With an errno, the system has given up the connection.
+                if self._has_vanished is None or left_s <= wait_s or error.errno:
+                    raise
+            with until(deadline_s):
+                if self._has_vanished():
+                    raise _Vanished(f"no answer in {monotonic_s() - began_s:.1f} s")
+            wait_s = (SILENCE_GROWTH - 1) * (monotonic_s() - began_s)
+
     def _unreachable(self, error: OSError, timeout_s: float) -> Unreachable:
+        if isinstance(error, _Vanished):
+            return NoAnswer(f"{self.address}: {error}")
         if isinstance(error, TimeoutError):
             return NoAnswer(f"{self.address}: no answer in {timeout_s:.1f} s")
         reason = reason_of(error)

@@ -208,6 +208,7 @@ class Consumption:
             NotFound: A topic or a partition does not exist.
         """
         self._options = options
+        self._brokers = brokers
         # Report mistakes in the arguments before waiting for the cluster.
         self._selection = _selection_of(options, note)
         start = _start_of(options)
@@ -280,6 +281,8 @@ class Consumption:
             isolation=READ_COMMITTED if options.read_committed else READ_UNCOMMITTED,
             decode=decode,
             following=Following(set(self._partitions), self._numbers) if options.follow else None,
+            # With a group, no leader was asked for offsets.
+            connections=self._brokers.take_connections() if options.group is None else (),
         )
 
     def records(self, reader: Reader | ShareReader) -> Generator[Consumed]:

@@ -279,10 +279,10 @@ def print_records(
     """Print the records until their end or Ctrl-C. Raises ClientError."""
     with Brokers(session) as brokers:
         consumption = Consumption(brokers, topics, options, warn=print_error, note=print_error)
-    # The printer and the reader need each other. The lambda runs only after `reader` is set.
-    printer = Printer(write, lambda: waiting_for(reader, options))
-    decode = decoder(session, registry, consumption.topics, follows=options.follow)
-    reader: Reader | ShareReader = consumption.open_reader(printer, decode)
+        # The printer and the reader need each other. The lambda runs after `reader` is set.
+        printer = Printer(write, lambda: waiting_for(reader, options))
+        decode = decoder(session, registry, consumption.topics, follows=options.follow)
+        reader: Reader | ShareReader = consumption.open_reader(printer, decode)
     try:
         has_ended = printer.print_all(consumption.records(reader))
     finally:

@@ -22,7 +22,7 @@ from .configs import (
     Change,
     Resource,
     alter_configs,
-    broker_report,
+    broker_reports,
     describe_several,
     hidden_config,
 )
@@ -50,10 +50,7 @@ def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
 
     Raises ClientError.
     """
-    return {
-        node: broker_report(brokers, node, CONFIG_NAME, ArchiveReport.parse, about="the archive")
-        for node in brokers.node_ids()
-    }
+    return broker_reports(brokers, CONFIG_NAME, ArchiveReport.parse, about="the archive")
 
 
 def ask(brokers: Brokers, node: int, question: str, *, wait_s: float) -> Answer | None:

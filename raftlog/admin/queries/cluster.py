@@ -118,13 +118,18 @@ def unregister(brokers: Brokers, node_id: int) -> None:
 def find_voters(brokers: Brokers) -> dict[int, str]:
     """Return the address of each voter of the metadata quorum. Raises ClientError."""
     found = brokers.retry(lambda: describe_controllers(brokers.client()))
-    if not found:  # Before Kafka 3.9, DescribeQuorum does not report the addresses.
-        configs = static_configs(brokers, brokers.node_ids()[0])
-        voters = str(configs.get("controller.quorum.voters") or "")
-        for voter in voters.split(","):
-            number, _, address = voter.strip().partition("@")
-            if number.isdecimal():
-                found[int(number)] = address
+    # Before Kafka 3.9, DescribeQuorum does not report the addresses.
+    return found or configured_voters(brokers, brokers.node_ids()[0])
+
+
+def configured_voters(brokers: Brokers, node_id: int) -> dict[int, str]:
+    """Return the addresses in a broker's controller.quorum.voters. Raises ClientError."""
+    found = {}
+    voters = static_configs(brokers, node_id).get("controller.quorum.voters") or ""
+    for voter in voters.split(","):
+        number, _, address = voter.strip().partition("@")
+        if number.isdecimal():
+            found[int(number)] = address
     return found
 
 

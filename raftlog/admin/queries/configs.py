@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, InvalidArgument, Refused, as_invalid_argument
+from raftlog.client.parallel import in_parallel
 from raftlog.client.topic_changes import TopicChanges
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
@@ -370,3 +371,12 @@ def broker_report(
         raise ClientError(
             f"the report of broker {node_id} on {about} can't be read: {error}"
         ) from None
+
+
+def broker_reports(
+    brokers: Brokers, name: str, parse: Callable[[str], Report], *, about: str
+) -> dict[int, Report | None]:
+    """Return the `broker_report` of each live broker. Raises ClientError."""
+    return in_parallel(
+        lambda node: broker_report(brokers, node, name, parse, about=about), brokers.node_ids()
+    )

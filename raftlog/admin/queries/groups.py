@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftlog.client.brokers import Brokers, is_retriable
 from raftlog.client.errors import ClientError, Refused, Unreachable
+from raftlog.client.parallel import in_parallel
 from raftlog.client.wire import check, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.grouping import grouped
@@ -113,43 +114,53 @@ def describe_group(brokers: Brokers, name: str) -> GroupDescription | None:
     return describe_groups(brokers, [name]).get(name)
 
 
-def describe_groups(brokers: Brokers, names: Sequence[str]) -> dict[str, GroupDescription]:
+def describe_groups(
+    brokers: Brokers, names: Sequence[str], types: Mapping[str, str | None] = {}
+) -> dict[str, GroupDescription]:
     """Return the groups that exist, with their members but without their partitions.
 
-    Raises ClientError for the first problem.
+    `types` saves requests for the groups that were just listed. Raises ClientError for the first
+    problem.
     """
 
     def ask() -> dict[str, GroupDescription]:
-        found: dict[str, GroupDescription] = {}
-        for node_id, chosen in by_coordinator(brokers.coordinators(names)).items():
-            coordinator = node_id, brokers.client(node_id).address
-            # The type of a group is not known, so try the API of each type, the classic one last.
-            # Only a classic group can have the empty name, which old Java clients use by default.
-            named = [name for name in chosen if name]
-            described = (
-                (ApiKey.CONSUMER_GROUP_DESCRIBE, _consumer_group),
-                (ApiKey.SHARE_GROUP_DESCRIBE, _share_group),
-                (ApiKey.STREAMS_GROUP_DESCRIBE, _streams_group),
-            )
-            for api_key, read in described:
-                rest = [name for name in named if name not in found]
-                if rest and api_key in brokers.client(node_id).supported_versions():
-                    answer = brokers.ask(api_key, {"group_ids": rest}, node_id=node_id)
-                    found |= {
-                        group.group_id: read(group, coordinator)
-                        for group in answer.groups
-                        if _is_described(group)
-                    }
-            if rest := [name for name in chosen if name not in found]:
-                answer = brokers.ask(ApiKey.DESCRIBE_GROUPS, {"groups": rest}, node_id=node_id)
-                found |= {
-                    group.group_id: classic
-                    for group in answer.groups
-                    if (classic := _classic_group(group, coordinator)) is not None
-                }
-        return found
+        groups = by_coordinator(brokers.coordinators(names))
+        found = in_parallel(lambda node: _described_by(brokers, node, groups[node], types), groups)
+        return {name: group for each in found.values() for name, group in each.items()}
 
     return brokers.retry(ask)
+
+
+def _described_by(
+    brokers: Brokers, node_id: int, chosen: Sequence[str], types: Mapping[str, str | None]
+) -> dict[str, GroupDescription]:
+    found: dict[str, GroupDescription] = {}
+    coordinator = node_id, brokers.client(node_id).address
+    # If the type of a group is not known, try the API of each type, the classic one last.
+    # Only a classic group can have the empty name, which old Java clients use by default.
+    named = [name for name in chosen if name]
+    described = (
+        ("consumer", ApiKey.CONSUMER_GROUP_DESCRIBE, _consumer_group),
+        (SHARE, ApiKey.SHARE_GROUP_DESCRIBE, _share_group),
+        ("streams", ApiKey.STREAMS_GROUP_DESCRIBE, _streams_group),
+    )
+    for kind, api_key, read in described:
+        rest = [name for name in named if name not in found and types.get(name) in (None, kind)]
+        if rest and api_key in brokers.client(node_id).supported_versions():
+            answer = brokers.ask(api_key, {"group_ids": rest}, node_id=node_id)
+            found |= {
+                group.group_id: read(group, coordinator)
+                for group in answer.groups
+                if _is_described(group)
+            }
+    if rest := [name for name in chosen if name not in found]:
+        answer = brokers.ask(ApiKey.DESCRIBE_GROUPS, {"groups": rest}, node_id=node_id)
+        found |= {
+            group.group_id: classic
+            for group in answer.groups
+            if (classic := _classic_group(group, coordinator)) is not None
+        }
+    return found
 
 
 def by_coordinator(coordinators: Mapping[str, int]) -> dict[int, list[str]]:
@@ -421,8 +432,11 @@ def commits_by_group(
 
 
 def _fetched_together(brokers: Brokers, coordinators: Mapping[str, int]) -> dict[str, Fields]:
-    found: dict[str, Fields] = {}
-    for node_id, coordinated in by_coordinator(coordinators).items():
+    by_node = by_coordinator(coordinators)
+
+    def ask(node_id: int) -> dict[str, Fields]:
+        found: dict[str, Fields] = {}
+        coordinated = by_node[node_id]
         takes_several = brokers.client(node_id).supports(ApiKey.OFFSET_FETCH, SEVERAL_VERSION_MIN)
         count = GROUPS_PER_REQUEST_MAX if takes_several else 1
         for first in range(0, len(coordinated), count):
@@ -435,7 +449,10 @@ def _fetched_together(brokers: Brokers, coordinators: Mapping[str, int]) -> dict
             )
             groups = {group.group_id: group for group in answer.groups or ()} or {names[0]: answer}
             found |= {name: group for name, group in groups.items() if int(group.error_code) == 0}
-    return found
+        return found
+
+    answers = in_parallel(ask, by_node).values()
+    return {name: group for found in answers for name, group in found.items()}
 
 
 def _all_offsets_of(names: Sequence[str]) -> dict[str, Any]:

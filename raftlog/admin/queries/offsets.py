@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from raftlog.client.brokers import RETRIABLE_CODES, Brokers, Leaders
 from raftlog.client.errors import ClientError, Refused
@@ -40,6 +40,8 @@ CONSUMER: Final = -1  # The replica id of a client that is not a broker.
 # When Kafka searches the archive for several partitions, it may report a timeout at once for a
 # search that has just succeeded. A real timeout takes most of the time for retries.
 LOOKUP_RETRIED_CODES: Final = RETRIABLE_CODES | {Code.REQUEST_TIMED_OUT}
+
+T = TypeVar("T")
 
 
 class OffsetAt(NamedTuple):
@@ -86,28 +88,54 @@ def list_offsets(
     A time is in milliseconds, or one of SPECIAL_TIMES. If `is_committed`, a partition ends before
     its first open transaction. For `leaders` and `retry_s`, see `Brokers.ask_leaders`.
     """
-    version_min = max((VERSION_MIN.get(time_ms, 1) for time_ms in times.values()), default=1)
+    found = _list_several(
+        brokers, [times], leaders=leaders, retry_s=retry_s, is_committed=is_committed
+    )
+    return {key: at if isinstance(at, ClientError) else at[0] for key, at in found.items()}
 
-    def ask(
-        node_id: int, partitions: Sequence[TopicPartition]
-    ) -> dict[TopicPartition, OffsetAt | ClientError]:
+
+def _list_several(
+    brokers: Brokers,
+    queries: Sequence[Mapping[TopicPartition, int]],
+    *,
+    leaders: Leaders | None,
+    retry_s: float | None,
+    is_committed: bool,
+) -> dict[TopicPartition, list[OffsetAt] | ClientError]:
+    """Do `list_offsets` for several queries about the same partitions, in one round trip."""
+    all_times = {time_ms for times in queries for time_ms in times.values()}
+    version_min = max((VERSION_MIN.get(time_ms, 1) for time_ms in all_times), default=1)
+
+    def request_for(
+        partitions: Sequence[TopicPartition], times: Mapping[TopicPartition, int]
+    ) -> dict[str, object]:
         topics = topics_with(
             partitions, lambda key: {"current_leader_epoch": -1, "timestamp": times[key]}
         )
-        fields = {
+        return {
             "replica_id": CONSUMER,
             "isolation_level": int(is_committed),
             "topics": topics,
             "timeout": brokers.timeout_ms,
         }
-        answer = brokers.ask(ApiKey.LIST_OFFSETS, fields, node_id=node_id, version_min=version_min)
-        return {
-            key: _error_of_leader(item.error_code) or OffsetAt(item.offset, item.timestamp)
-            for key, item in partitions_in(answer.topics)
-        }
+
+    def ask(
+        node_id: int, partitions: Sequence[TopicPartition]
+    ) -> dict[TopicPartition, list[OffsetAt] | ClientError]:
+        requests = [request_for(partitions, times) for times in queries]
+        answers = brokers.pipeline(
+            ApiKey.LIST_OFFSETS, requests, node_id=node_id, version_min=version_min
+        )
+        found: dict[TopicPartition, list[OffsetAt] | ClientError] = {}
+        by_partition = grouped(pair for each in answers for pair in partitions_in(each.topics))
+        for key, items in by_partition.items():
+            code = next((item.error_code for item in items if item.error_code), 0)
+            offsets = [OffsetAt(item.offset, item.timestamp) for item in items]
+            found[key] = _error_of_leader(code) or offsets
+        return found
 
     return brokers.ask_leaders(
-        times, ask, leaders=leaders, retry_s=retry_s, retried_codes=LOOKUP_RETRIED_CODES
+        queries[0], ask, leaders=leaders, retry_s=retry_s, retried_codes=LOOKUP_RETRIED_CODES
     )
 
 
@@ -194,20 +222,20 @@ def _error_of_leader(code: int) -> Refused | None:
 
 
 def offsets_at(
-    brokers: Brokers, partitions: Sequence[TopicPartition], times: Sequence[int]
+    brokers: Brokers,
+    partitions: Sequence[TopicPartition],
+    times: Sequence[int],
+    *,
+    leaders: Leaders | None = None,
+    retry_s: float | None = None,
+    is_committed: bool = False,
 ) -> dict[TopicPartition, list[OffsetAt] | ClientError]:
-    """Return each partition's offsets at several times, or the error of its leader."""
-    leaders = brokers.leaders({key.topic for key in partitions})
-    found = [
-        list_offsets(brokers, dict.fromkeys(partitions, time_ms), leaders=leaders)
-        for time_ms in times
-    ]
-    result: dict[TopicPartition, list[OffsetAt] | ClientError] = {}
-    for key in partitions:
-        answers = [each[key] for each in found]
-        problem = next((answer for answer in answers if isinstance(answer, ClientError)), None)
-        result[key] = problem or [answer for answer in answers if isinstance(answer, OffsetAt)]
-    return result
+    """Return each partition's offsets at several times, or its error. See `list_offsets`."""
+    queries = [dict.fromkeys(partitions, time_ms) for time_ms in times]
+    found = _list_several(
+        brokers, queries, leaders=leaders, retry_s=retry_s, is_committed=is_committed
+    )
+    return {key: found[key] for key in partitions}
 
 
 def bounds_of(
@@ -221,10 +249,23 @@ def bounds_of(
 
     Raises ClientError.
     """
-    leaders = leaders or brokers.leaders({key.topic for key in partitions})
-    starts = required_offsets(brokers, partitions, EARLIEST, leaders, is_committed=is_committed)
-    ends = required_offsets(brokers, partitions, LATEST, leaders, is_committed=is_committed)
-    return {key: (start, ends[key]) for key, start in starts.items()}
+    found = offsets_at(
+        brokers, partitions, (EARLIEST, LATEST), leaders=leaders, is_committed=is_committed
+    )
+    return {key: (start.offset, end.offset) for key, (start, end) in require(found).items()}
+
+
+def known_bounds(
+    brokers: Brokers, partitions: Sequence[TopicPartition], *, leaders: Leaders | None = None
+) -> tuple[dict[TopicPartition, int], dict[TopicPartition, int]]:
+    """Return the first offsets and the ends of partitions. See `known_offsets`."""
+    found = offsets_at(
+        brokers, partitions, (EARLIEST, LATEST), leaders=leaders, retry_s=VIEW_RETRY_S
+    )
+    known = {key: each for key, each in found.items() if not isinstance(each, ClientError)}
+    starts = {key: start.offset for key, (start, _) in known.items()}
+    ends = {key: end.offset for key, (_, end) in known.items()}
+    return starts, ends
 
 
 def required_offsets(
@@ -299,9 +340,9 @@ def choose_offsets(
     return chosen
 
 
-def require(offsets: Mapping[TopicPartition, int | ClientError]) -> dict[TopicPartition, int]:
+def require(offsets: Mapping[TopicPartition, T | ClientError]) -> dict[TopicPartition, T]:
     """Return the offsets. Raises ClientError if one of them is an error."""
     for key, offset in offsets.items():
         if isinstance(offset, ClientError):
             raise ClientError(f"{key}: {offset}")
-    return {key: offset for key, offset in offsets.items() if isinstance(offset, int)}
+    return {key: offset for key, offset in offsets.items() if not isinstance(offset, ClientError)}

@@ -7,6 +7,7 @@ from typing import Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.client.parallel import in_parallel
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey
 from raftlog.protocol.repair_requests import VERSION, ScrubAction
@@ -42,7 +43,7 @@ def required_report(brokers: Brokers, node_id: int) -> ScrubReport:
 
 def scrub_reports(brokers: Brokers) -> dict[int, ScrubReport]:
     """Return the reports of the live brokers that have one. Raises ClientError."""
-    reports = {node_id: scrub_report(brokers, node_id) for node_id in brokers.node_ids()}
+    reports = in_parallel(lambda node_id: scrub_report(brokers, node_id), brokers.node_ids())
     return {node_id: report for node_id, report in reports.items() if report is not None}
 
 

@@ -6,15 +6,15 @@ A broker that waits or hangs therefore does not delay the others.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
+from raftlog.client.connecting import open_connection
+from raftlog.client.known_brokers import Address as Address
 from raftlog.client.session import Session
 from raftlog.client.wire import WireClient
-
-Address: TypeAlias = tuple[str, int]
 
 ANSWER_S_MAX: Final = 30.0  # A large answer takes long on a slow network, and a quota delays it.
 
@@ -35,31 +35,35 @@ class BrokerThreads:
     Call `close` at the end.
     """
 
-    def __init__(self, session: Session) -> None:
-        def connect(address: Address) -> WireClient:
-            client = WireClient(
-                *address,
-                timeout_s=session.timeout_s,
-                login=session.login,
-                config_argument=session.config_argument,
-            )
-            client.timeout_s = max(session.timeout_s, ANSWER_S_MAX)
-            return client
-
-        self._connect = connect
+    def __init__(self, session: Session, connections: Sequence[WireClient] = ()) -> None:
+        """It takes over the open `connections`, which saves their logins."""
+        self._session = session
         self._requests: dict[Address, SimpleQueue[Request | None]] = {}
         self._answers: SimpleQueue[tuple[Request, Any] | None] = SimpleQueue()
+        for client in connections:
+            if client.server in self._requests:  # Two brokers advertise the same address.
+                client.close()
+            else:
+                self._start(client.server, client)
+
+    @property
+    def addresses(self) -> list[Address]:
+        """The brokers that have a thread."""
+        return list(self._requests)
+
+    def _start(self, address: Address, client: WireClient | None = None) -> None:
+        requests = self._requests[address] = SimpleQueue()
+        threading.Thread(
+            target=_serve,
+            args=(self._session, client, requests, self._answers),
+            name="raftlog-fetch",
+            daemon=True,
+        ).start()
 
     def send(self, request: Request) -> None:
         """Queue a request. A broker gets one at a time, and the caller must limit their number."""
         if request.address not in self._requests:
-            requests = self._requests[request.address] = SimpleQueue()
-            threading.Thread(
-                target=_serve,
-                args=(self._connect, requests, self._answers),
-                name="raftlog-fetch",
-                daemon=True,
-            ).start()
+            self._start(request.address)
         self._requests[request.address].put(request)
 
     def receive(self, wait_s: float) -> tuple[Request, Any] | None:
@@ -83,17 +87,20 @@ class BrokerThreads:
 
 
 def _serve(
-    connect: Callable[[Address], WireClient],
+    session: Session,
+    client: WireClient | None,
     requests: SimpleQueue[Request | None],
     answers: SimpleQueue[tuple[Request, Any] | None],
 ) -> None:
-    client = None
     while (request := requests.get()) is not None:
         try:
             if client is not None and not client.is_usable():  # Brokers close idle connections.
                 client.close()
                 client = None
-            client = client or connect(request.address)
+            client = client or open_connection(
+                session, request.address, timeout_s=session.timeout_s
+            )
+            client.timeout_s = max(session.timeout_s, ANSWER_S_MAX)
             client.renew_login()
             answer = client.request(
                 request.api_key, request.fields, version_max=request.version_max

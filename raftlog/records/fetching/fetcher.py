@@ -10,14 +10,14 @@ librdkafka is not used for this, because it unpacks a whole response at once, wi
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import groupby
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.lookups import BY_NAME_VERSION_MAX, EARLIEST, FETCH_WAIT_MS
 from raftlog.client.session import RETRY_PAUSE_S, Session
-from raftlog.client.wire import error_of
+from raftlog.client.wire import WireClient, error_of
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, TopicId, TopicPartition
 from raftlog.system.clocks import monotonic_s
@@ -138,17 +138,19 @@ class Fetcher:
         on_outage: Callable[[], None],
         on_failure: Callable[[TopicPartition, ClientError], None] | None = None,
         size: RequestSize | None = None,
+        connections: Sequence[WireClient] = (),
     ) -> None:
         """Raises Unreachable if no bootstrap server accepts a connection.
 
         With `on_failure`, the error of one partition ends only its own fetching, and is not raised.
         A broker that may have restarted is then an error of its partitions.
         With `size`, responses fit the link, and one partition may fill a whole response.
+        The fetcher takes over the open `connections`.
         """
         self._on_failure = on_failure
         self._size = size
         partition_bytes_max = PARTITION_BYTES_MAX if size is None else BYTES_MAX
-        self._broker_threads = BrokerThreads(session)
+        self._broker_threads = BrokerThreads(session, connections)
         self._leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
         self._is_committed = is_committed
         # Partitions that got records move to the end, so that all get their turn.

@@ -75,8 +75,10 @@ class Leaders:
         self.current: dict[TopicPartition, Leader] = {}
         self.names: dict[TopicId, str] = {}
         self.missing: set[str] = set()  # The topics that the last metadata did not have.
-        self._servers: list[Address] = [(server.host, server.port) for server in session.servers]
-        self._known = deque(dict.fromkeys([session.reach(), *self._servers]))
+        self._servers = session.addresses
+        self._shared = session.known
+        connected = broker_threads.addresses or [session.reach()]
+        self._known = deque(self._shared.best_first([*connected, *self._servers]))
         self._broker_threads = broker_threads
         self._topics = topics
         self._on_outage = on_outage
@@ -180,6 +182,7 @@ class Leaders:
             raise error
 
     def _learn(self, metadata: Any) -> None:
+        self._shared.learn(metadata)
         addresses = addresses_in(metadata)
         wanted = dict.fromkeys([*addresses.values(), *self._servers])
         self._known = deque(

@@ -24,6 +24,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
+from raftlog.client.wire import WireClient
 from raftlog.codes import Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 from raftlog.records.delivery_problems import may_have_gaps, why_silent, why_unread
@@ -142,8 +143,12 @@ class Reader:
         isolation: str = READ_UNCOMMITTED,
         decode: Callable[[Consumed], Consumed] | None = None,
         following: Following | None = None,
+        connections: Sequence[WireClient] = (),
     ) -> None:
-        """`decode` converts each record before it is selected. Raises Unreachable."""
+        """`decode` converts each record before it is selected. Raises Unreachable.
+
+        The reader takes over the open `connections`.
+        """
         # It imports the whole protocol, which --help does not need.
         from raftlog.records.fetching.fetcher import Fetcher
 
@@ -159,7 +164,11 @@ class Reader:
         # Where a group starts without a valid offset.
         self._reset = EARLIEST if earliest else LATEST
         self._fetcher = Fetcher(
-            session, topics, is_committed=isolation == READ_COMMITTED, on_outage=events.outage
+            session,
+            topics,
+            is_committed=isolation == READ_COMMITTED,
+            on_outage=events.outage,
+            connections=connections,
         )
         self._member: Membership | None = None
         if group is not None:

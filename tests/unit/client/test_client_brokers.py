@@ -263,7 +263,8 @@ def test_broker_configs_are_changed_at_the_broker_and_others_at_the_controller()
 
 def test_a_topic_with_several_pages_of_partitions() -> None:
     def answer(key: int, request: Any) -> Mapping[str, Any]:
-        assert key == DESCRIBE_TOPIC_PARTITIONS
+        if key == METADATA:
+            return metadata_of([], {})
         start = request.cursor.partition_index if request.cursor is not None else 0
         topic = {
             "name": "t",
@@ -285,7 +286,8 @@ def test_many_topics_take_few_requests() -> None:
     names = [f"t{number:03}" for number in range(100)]
 
     def answer(key: int, request: Any) -> Mapping[str, Any]:
-        assert key == DESCRIBE_TOPIC_PARTITIONS
+        if key == METADATA:
+            return metadata_of([], {})
         first = 0 if request.cursor is None else names.index(request.cursor.topic_name)
         shown = [topic.name for topic in request.topics][first : first + 40]
         topics = [
