@@ -10,6 +10,8 @@ checks turn the facts into findings. The doctor only reads. Start in diagnosis.p
 
 Facts from a running cluster
     gathering.py        sends the requests in order, and calls the other files of this group
+    survey.py           which nodes answer, and which of them reach the active controller
+    connections.py      the connections to the brokers that answer
     reading.py          the lag and the rebalances of groups
     queues.py           the dead letters of share groups, and jobs without a worker
     growth.py           how fast the partitions grow

@@ -6,7 +6,7 @@ import contextlib
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from raftlog.admin.queries.configs import broker_report
+from raftlog.admin.queries.configs import broker_reports
 from raftlog.errors import StorageError
 from raftlog.protocol.aside_report import CONFIG_NAME, AsideReport, Kept, StrayLog
 
@@ -22,10 +22,10 @@ def set_aside_in_cluster(session: Session, brokers: Brokers, facts: Facts) -> li
     login = () if session.config is None else ("--client-config", str(session.config.absolute()))
     options = ("--bootstrap-server", session.bootstrap_servers, *login)
     found = []
-    for node in brokers.node_ids():
-        report = broker_report(
-            brokers, node, CONFIG_NAME, AsideReport.parse, about="records that it has set aside"
-        )
+    reports = broker_reports(
+        brokers, CONFIG_NAME, AsideReport.parse, about="records that it has set aside"
+    )
+    for node, report in reports.items():
         if report is not None:
             host = (facts.brokers or {})[node].host
             found.append(SetAside(node, host, report, options))

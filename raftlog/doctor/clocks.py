@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftlog.admin.queries.configs import broker_report
+from raftlog.admin.queries.configs import broker_reports
 from raftlog.client.brokers import Brokers
 from raftlog.protocol.clocks import CONFIG_NAME, ClockReport
 
@@ -19,9 +19,9 @@ def clock_reports(
     If no majority has confirmed a broker's time, its clock is added to `facts.clocks`.
     """
     found = {}
-    for node in brokers.node_ids():
-        asked_ms = now_ms()
-        report = broker_report(brokers, node, CONFIG_NAME, ClockReport.parse, about="the clocks")
+    asked_ms = now_ms()
+    reports = broker_reports(brokers, CONFIG_NAME, ClockReport.parse, about="the clocks")
+    for node, report in reports.items():
         if report is None:
             continue
         found[node] = report

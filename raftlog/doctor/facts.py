@@ -48,6 +48,8 @@ class Broker(NamedTuple):
     silence: str | None = None
     is_timed_out: bool = False  # It neither answered nor refused the connection.
     certificate_problem: str | None = None  # Why this machine refused its certificate.
+    runs_fenced: bool = False  # It is fenced, but answers this machine.
+    is_cut_off: bool = False  # It answers this machine, but does not reach the active controller.
 
     def __str__(self) -> str:
         return f"broker {self.node_id} ({self.host}:{self.port})"
@@ -101,6 +103,8 @@ class Quorum(NamedTuple):
 
     leader: int
     voters: tuple[Voter, ...]
+    # Without a leader: the nodes that could not be asked, if they are enough for a quorum.
+    unheard: tuple[int, ...] = ()
 
 
 class Growth(NamedTuple):
@@ -306,6 +310,10 @@ class Facts:
     @property
     def live(self) -> set[int]:
         return {node for node, broker in (self.brokers or {}).items() if not broker.is_fenced}
+
+    @property
+    def cut_off(self) -> set[int]:
+        return {node for node, broker in (self.brokers or {}).items() if broker.is_cut_off}
 
     def machine_of(self, node: int) -> str | int:
         """Return the name of a broker's machine.

@@ -17,8 +17,10 @@ from raftlog.admin.queries.offsets import (
     known_offsets,
     list_offsets,
     local_starts,
+    offsets_at,
 )
 from raftlog.client.brokers import Brokers
+from raftlog.client.errors import ClientError
 from raftlog.config.archive import LIKE_RETENTION
 from raftlog.config.topic import keeps_every_key
 from raftlog.ids import TopicPartition
@@ -65,12 +67,11 @@ def growth_of_replicas(
         OLDEST,
         *(now_ms - int(window_s * 1000) for window_s, _ in HORIZONS_S),
     )
-    found = [list_offsets(brokers, dict.fromkeys(partitions, when), retry_s=0) for when in times]
+    found = offsets_at(brokers, partitions, times, retry_s=0)
     growth = {}
     for (node, topic, number), size_bytes in sizes.items():
-        offsets = [each[TopicPartition(topic, number)] for each in found]
-        known = [at for at in offsets if isinstance(at, OffsetAt)]
-        if len(known) == len(times):
+        known = found[TopicPartition(topic, number)]
+        if not isinstance(known, ClientError):
             growth[node, topic, number] = growth_of(known, size_bytes, facts, topic, now_ms=now_ms)
     return growth
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from raftlog.admin.queries.configs import RESOURCE_TYPES, broker_report
+from raftlog.client.parallel import in_parallel
 from raftlog.codes import ApiKey
 from raftlog.protocol import work_report
 from raftlog.protocol.health_report import CONFIG_NAME, HealthReport
@@ -21,11 +22,12 @@ def health_reports(brokers: Brokers) -> dict[int, HealthReport]:
 
     The report is empty if the broker is Apache Kafka, or of a release that has no reports.
     """
-    reports = {}
-    for node in brokers.node_ids():
-        report = broker_report(brokers, node, CONFIG_NAME, HealthReport.parse, about="its health")
-        reports[node] = report or HealthReport()
-    return reports
+    return in_parallel(lambda node: health_report(brokers, node), brokers.node_ids())
+
+
+def health_report(brokers: Brokers, node: int) -> HealthReport:
+    report = broker_report(brokers, node, CONFIG_NAME, HealthReport.parse, about="its health")
+    return report or HealthReport()
 
 
 def work_reports(brokers: Brokers, groups: Sequence[str]) -> dict[str, list[GroupWork]]:
@@ -43,8 +45,11 @@ def work_reports(brokers: Brokers, groups: Sequence[str]) -> dict[str, list[Grou
         for group in groups
     ]
     reports: dict[str, list[GroupWork]] = {group: [] for group in groups}
-    for node in brokers.node_ids() if groups else ():
-        answer = brokers.ask(ApiKey.DESCRIBE_CONFIGS, {"resources": resources}, node_id=node)
+    answers = in_parallel(
+        lambda node: brokers.ask(ApiKey.DESCRIBE_CONFIGS, {"resources": resources}, node_id=node),
+        brokers.node_ids() if groups else (),
+    )
+    for answer in answers.values():
         for result in answer.results:
             for config in result.configs:
                 with suppress(ValueError):

@@ -16,7 +16,6 @@ from raftlog.admin.queries.groups import (
     WITHOUT_MEMBERS,
     Commit,
     describe_groups,
-    list_groups,
 )
 from raftlog.admin.queries.offsets import bounds_of
 from raftlog.admin.queries.shares import ShareOffset, share_offsets
@@ -39,11 +38,12 @@ from .health import work_reports
 COUNT_S: Final = 2.0  # For the dead letters of one group.
 
 
-def queues_of(brokers: Brokers, facts: Facts, *, now_ms: int) -> list[Queue]:
+def queues_of(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Queue]:
     """Return all share groups, including those without members. Raises ClientError."""
+    brokers = pipeline.brokers
     names = [
         group.name
-        for group in list_groups(brokers)
+        for group in pipeline.listed.values()
         if group.type == SHARE and not group.name.endswith(POSITION_GROUP_SUFFIX)
     ]
     if not names:

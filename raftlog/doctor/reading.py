@@ -6,6 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, TypeAlias
 
 from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
@@ -16,10 +17,18 @@ from raftlog.admin.queries.groups import (
     committed_by_group,
     describe_groups,
 )
-from raftlog.admin.queries.offsets import EARLIEST, LATEST, OffsetAt, known_offsets, list_offsets
+from raftlog.admin.queries.offsets import (
+    EARLIEST,
+    LATEST,
+    OffsetAt,
+    known_bounds,
+    known_offsets,
+    list_offsets,
+)
 from raftlog.admin.queries.shares import share_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.client.parallel import both
 from raftlog.ids import (
     GROUP_METADATA_TOPIC,
     MIRROR_SOURCE_CONFIG,
@@ -37,6 +46,7 @@ from .facts import Clock, Facts, Reading
 
 _GroupPartition: TypeAlias = tuple[str, TopicPartition]
 
+READING_KINDS: Final[tuple[GroupKind, ...]] = ("consumer", "queue", "sink", "sql")
 LATELY_MS: Final = 600_000  # Rebalances are counted over this time.
 # For reading the recent records of coordinators.
 FETCH_LIMITS: Final = FetchLimits(
@@ -68,10 +78,18 @@ def stopped_groups(pipeline: Pipeline, *kinds: GroupKind) -> list[str]:
     ]
 
 
-def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Reading]:
+def group_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Reading]:
     """Return how far the groups have read, with or without members. Raises ClientError."""
-    stopped = set(stopped_groups(pipeline, "consumer", "queue", "sink", "sql", "copy"))
-    groups = [*active_groups(pipeline), *stopped]
+    groups = active_groups(pipeline) + stopped_groups(pipeline, *READING_KINDS, "copy")
+    types = {name: pipeline.listed[name].type for name in groups}
+    return readings_of(pipeline.brokers, groups, facts, now_ms=now_ms, types=types)
+
+
+def all_readings(
+    pipeline: Pipeline, found: Sequence[Reading], facts: Facts, *, now_ms: int
+) -> list[Reading]:
+    """Add what the groups may soon lose to the result of `group_readings`. Raises ClientError."""
+    stopped = set(stopped_groups(pipeline, *READING_KINDS, "copy"))
     readings = [
         one._replace(
             has_members=False,
@@ -80,7 +98,7 @@ def all_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Readi
         )
         if one.group in stopped
         else one
-        for one in readings_of(pipeline.brokers, groups, facts, now_ms=now_ms)
+        for one in found
         # Until the promotion, a mirror would undo any change to the offsets that it copies.
         if pipeline.groups[one.group].kind != "copy"
         or not pipeline.mirror_config(one.partition.topic, MIRROR_SOURCE_CONFIG)
@@ -145,33 +163,27 @@ def _with_captures(
         yield one._replace(cut_ms=cut_ms, is_compaction_near=has_old_changes and not one.behind_ms)
 
 
-def offsets_beyond_end(pipeline: Pipeline) -> list[Reading]:
+def offsets_beyond_end(pipeline: Pipeline, readings: Sequence[Reading]) -> list[Reading]:
     """Return the offsets that are beyond the end of their partition. Raises ClientError."""
-    groups = active_groups(pipeline) + stopped_groups(pipeline, "consumer", "queue", "sink", "sql")
-    committed, _ = _positions_of(pipeline.brokers, groups)
-    # Ask for the ends last, because both grow.
-    partitions = sorted({partition for _, partition in committed})
-    ends = known_offsets(pipeline.brokers, partitions, LATEST)
-    readings = (
-        Reading(group, partition, offset, start=0, end=ends[partition])
-        for (group, partition), offset in committed.items()
-        if partition in ends
-    )
-    return [one for one in readings if one.loss is Reason.SHORT]
+    groups = {*active_groups(pipeline), *stopped_groups(pipeline, *READING_KINDS)}
+    return [one for one in readings if one.group in groups and one.loss is Reason.SHORT]
 
 
-def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) -> dict[str, int]:
-    """Return each group's lag in the topics that still get records. Raises ClientError.
+def growing_backlogs(
+    pipeline: Pipeline, readings: Sequence[Reading], *, now_ms: int
+) -> dict[str, int]:
+    """Return each stopped group's lag in the topics that still get records. Raises ClientError.
 
     A group is left out if its records have waited no longer than a deployment takes.
     """
-    behind = [one for one in readings_of(brokers, groups, Facts(), now_ms=now_ms) if one.lag > 0]
+    groups = set(stopped_groups(pipeline, "consumer"))
+    behind = [one for one in readings if one.group in groups and one.lag > 0]
     topics = {
         one.partition.topic for one in behind if one.recent is not None and one.recent < one.end
     }
     growing = [one for one in behind if one.partition.topic in topics]
     ends = {one.partition: one.end for one in growing}
-    fresh = first_since(brokers, dict.fromkeys(ends, now_ms - UNATTENDED_MS_MAX), ends)
+    fresh = first_since(pipeline.brokers, dict.fromkeys(ends, now_ms - UNATTENDED_MS_MAX), ends)
     late = {one.group for one in growing if one.committed < fresh.get(one.partition, 0)}
     backlogs: Counter[str] = Counter()
     for one in growing:
@@ -181,16 +193,16 @@ def growing_backlogs(brokers: Brokers, groups: Sequence[str], *, now_ms: int) ->
 
 
 def _positions_of(
-    brokers: Brokers, groups: Sequence[str]
+    brokers: Brokers, groups: Sequence[str], types: Mapping[str, str | None]
 ) -> tuple[dict[_GroupPartition, int], dict[_GroupPartition, int | None]]:
     """Return the committed offsets of the groups, and the lags that share groups report."""
     committed: dict[_GroupPartition, int] = {}
     lags: dict[_GroupPartition, int | None] = {}
     for first in range(0, len(groups), GROUPS_PER_REQUEST_MAX):
         names = groups[first : first + GROUPS_PER_REQUEST_MAX]
-        described = describe_groups(brokers, names)
-        read: dict[str, Mapping[TopicPartition, int]] = dict(
-            committed_by_group(brokers, brokers.coordinators(names))
+        described, read = both(
+            partial(describe_groups, brokers, names, types),
+            partial(committed_by_group, brokers, brokers.coordinators(names)),
         )
         sharing = [name for name in names if name in described and described[name].type == SHARE]
         for group, shared in share_offsets(brokers, sharing).items():
@@ -214,13 +226,18 @@ def _positions_of(
 
 
 def readings_of(
-    brokers: Brokers, groups: Sequence[str], facts: Facts, *, now_ms: int
+    brokers: Brokers,
+    groups: Sequence[str],
+    facts: Facts,
+    *,
+    now_ms: int,
+    types: Mapping[str, str | None] = {},
 ) -> list[Reading]:
     """Return how far the groups have read their assigned topics. Raises ClientError."""
-    committed, lags = _positions_of(brokers, groups)
+    committed, lags = _positions_of(brokers, groups, types)
     partitions = sorted({partition for _, partition in committed})
-    starts = known_offsets(brokers, partitions, EARLIEST) if partitions else {}
-    ends = known_offsets(brokers, partitions, LATEST) if partitions else {}
+    # Ask for the ends after the commits, because both grow.
+    starts, ends = known_bounds(brokers, partitions)
     committed = _past_last_markers(brokers, committed, ends)
 
     late = sorted(
@@ -230,20 +247,15 @@ def readings_of(
             if offset < ends.get(partition, 0)
         }
     )
-    recent = first_since(brokers, dict.fromkeys(late, now_ms - FAR_BEHIND_MS), ends)
     kept_ms = {
         partition: int(facts.topic_setting(partition.topic, "retention.ms") or -1)
         for partition in late
         if "delete" in (facts.topic_setting(partition.topic, "cleanup.policy") or "")
     }
-    safe = first_since(
-        brokers,
-        {
-            partition: now_ms - int(NEAR_SHARE * kept)
-            for partition, kept in kept_ms.items()
-            if kept > 0
-        },
-        ends,
+    near_ms = {key: now_ms - int(NEAR_SHARE * kept) for key, kept in kept_ms.items() if kept > 0}
+    recent, safe = both(
+        lambda: first_since(brokers, dict.fromkeys(late, now_ms - FAR_BEHIND_MS), ends),
+        lambda: first_since(brokers, near_ms, ends),
     )
 
     found = [

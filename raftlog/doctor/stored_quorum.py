@@ -18,7 +18,7 @@ from raftlog.system.shells import SHELL
 from raftlog.text.display import duration_text
 from raftlog.text.shell import shell_command
 
-from .checks.nodes import WITHOUT_CONTROLLER
+from .checks.nodes import MAY_WORK_ELSEWHERE, WITHOUT_CONTROLLER, is_refusal
 from .facts import Damage
 from .findings import Fix, listed, verb
 
@@ -115,15 +115,20 @@ def without_majority(path: Path, note: Missing, *, age_ms: int) -> Damage:
         "raftlog", "start", "-c", "DIR" if machine_directory(path / CONFIG_FILE) else "FILE"
     )
     when = "on the machines of the missing controllers"
+    unheard = [node_id for node_id, reason in note.silent.items() if not is_refusal(reason)]
+    may_work = 2 * len(unheard) > len(note.voters)
+    if may_work and is_now:
+        text = f"there is no active controller within reach: node {note.node_id} has no link to "
+        text += listed(sorted(unheard), "controller")
     return Damage(
         text,
-        f"{WITHOUT_CONTROLLER} {reasons}",
+        f"{MAY_WORK_ELSEWHERE if may_work else WITHOUT_CONTROLLER} {reasons}",
         start,
         when,
         str(path),
         is_problem=is_now,
         is_cause=True,
-        others=(recover,),
+        others=() if may_work else (recover,),
     )
 
 

@@ -6,7 +6,8 @@ Start with CHECKS below, which names every check and the facts that it needs.
     leaderless.py     partitions without a leader, and replicas whose logs are gone
     replicas.py       under-replicated partitions, too few replicas, and uneven placement
     machines.py       replicas or controllers that share a machine
-    health.py         hung disks, failed compaction, and leaders that followers can't reach
+    health.py         hung disks and failed compaction
+    links.py          broken links to the active controller, and between brokers
     disks.py          failed log directories, and disks that are or will be full
     damage.py         damaged records, repairs, and overdue scrubs
     aside.py          records that replicas have set aside
@@ -43,6 +44,7 @@ from . import (
     health,
     jobs,
     leaderless,
+    links,
     machines,
     nodes,
     power,
@@ -83,11 +85,12 @@ def check_files(facts: Facts) -> Iterator[Finding]:
 CHECKS: Final[dict[str, Check]] = {
     "certificates": Check(check_certificates, ()),
     "brokers": Check(nodes.check_brokers, ("brokers", "partitions")),
+    "cut-off": Check(links.check_cut_off, ("brokers", "quorum")),
     "listeners": Check(nodes.check_listeners, ("brokers",)),
     "voters": Check(nodes.check_voters, ("quorum",)),
     "log-dirs": Check(disks.check_directories, ("directories",)),
     "hung-disks": Check(health.check_hung_disks, ("health",)),
-    "unreachable-leaders": Check(health.check_unreachable_leaders, ("health", "partitions")),
+    "unreachable-leaders": Check(links.check_unreachable_leaders, ("health", "partitions")),
     "missing-logs": Check(leaderless.check_missing_logs, ("brokers", "partitions", "directories")),
     "leaderless": Check(leaderless.check_leaderless, ("brokers", "partitions")),
     "damage": Check(check_damage, ("scrubs",)),

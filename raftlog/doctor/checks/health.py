@@ -1,16 +1,13 @@
-"""PURE checks of the brokers' health: hung disks, failed compaction, and unreachable leaders."""
+"""PURE checks of the brokers' health: hung disks and failed compaction."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftlog.grouping import grouped
 from raftlog.text.display import counted, duration_text
-from raftlog.text.shell import shell_command
 
-from ..facts import Facts, Partition
-from ..findings import Finding, Fix, Level, listed, some, verb
-from .nodes import start_fix
+from ..facts import Facts
+from ..findings import Finding, Fix, Level, listed, some
 
 
 def check_hung_disks(facts: Facts) -> Iterator[Finding]:
@@ -57,43 +54,6 @@ def check_cleaners(facts: Facts) -> Iterator[Finding]:
                 (Fix("raftlog cluster scrub", "repairs the logs if they are damaged"),),
                 (*report.uncleanable, f"broker {node}"),
             )
-
-
-def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
-    """Report leaders that run, but whose followers have left the ISR because they can't fetch."""
-    cut_off = grouped(
-        (partition.leader, partition)
-        for partition in facts.partitions or ()
-        if cut_off_followers(facts, partition)
-    )
-    for leader, partitions in sorted(cut_off.items()):
-        names = [partition.name for partition in partitions]
-        followers = sorted({node for each in partitions for node in cut_off_followers(facts, each)})
-        error = (facts.health or {})[followers[0]].unreachable_leaders[leader]
-        describe = shell_command(
-            "raftlog", "configs", "get", "broker", leader, "advertised.listeners"
-        )
-        yield Finding(
-            Level.PROBLEM,
-            f"{listed(followers, 'broker')} can't fetch from broker {leader}: {error}",
-            f"{some(names, 'partition')} that it leads {verb(len(names), 'is', 'are')} "
-            "under-replicated. "
-            "Check the network and the firewall between them, "
-            f"and the address that broker {leader} advertises to other brokers.",
-            (Fix(describe, "shows the address"), start_fix(facts, leader)),
-            (*map(str, names), f"broker {leader}"),
-            is_cause=True,
-        )
-
-
-def cut_off_followers(facts: Facts, partition: Partition) -> list[int]:
-    """Return the replicas that are not in sync, and say that they can't reach the leader."""
-    reports = facts.health or {}
-    return [
-        node
-        for node in partition.missing
-        if node in reports and partition.leader in reports[node].unreachable_leaders
-    ]
 
 
 def has_hung_disk(facts: Facts, node: int) -> bool:

@@ -10,7 +10,7 @@ from raftlog.text.addresses import is_loopback
 from raftlog.text.display import counted, duration_text
 from raftlog.text.shell import KAFKA_START, shell_command
 
-from ..facts import Broker, Facts
+from ..facts import Broker, Facts, Voter
 from ..findings import Finding, Fix, Level, listed
 
 # Voters ask the active controller for new records at least twice a second.
@@ -21,6 +21,20 @@ BROKERS_FOR_VOTERS: Final = 3
 WITHOUT_CONTROLLER: Final = (
     "Topics can't be changed, and a broker that fails is not replaced as leader."
 )
+# For a majority that can't be asked. A recovery beside a working quorum would split the cluster.
+MAY_WORK_ELSEWHERE: Final = (
+    "They may be working behind a broken link, so check the network first. "
+    "If their machines are lost, see `raftlog docs lost-quorum`."
+)
+
+
+def is_refusal(reason: str) -> bool:
+    """True if the error of a connection shows that the machine is there, but the node is not."""
+    return "connection refused" in reason.lower() or "actively refused" in reason  # On Windows.
+
+
+def is_missing(voter: Voter) -> bool:
+    return voter.silent_ms is None or voter.silent_ms > SILENT_MS_MAX
 
 
 def start_fix(facts: Facts, node: int) -> Fix:
@@ -44,7 +58,16 @@ def check_brokers(facts: Facts) -> Iterator[Finding]:
     brokers = facts.brokers or {}
     replicas = Counter(node for partition in facts.partitions or () for node in partition.replicas)
     most = max((len(partition.replicas) for partition in facts.partitions or ()), default=0)
-    for node in sorted({*brokers, *replicas} - facts.live):
+    for node in sorted({*brokers, *replicas} - facts.live - facts.cut_off):
+        if node in brokers and brokers[node].runs_fenced:
+            yield _broker_problem(
+                brokers[node],
+                f"{brokers[node]} runs, but is fenced",
+                "It leads no partition. It is starting or stopping, or has given up its "
+                "partitions because of its disk or its links. Its log has the reason.",
+                Fix("raftlog cluster describe", "shows whether it is back"),
+            )
+            continue
         count = replicas[node]
         if not count:
             yield Finding(
@@ -169,6 +192,16 @@ def check_voters(facts: Facts) -> Iterator[Finding]:
     quorum = facts.quorum
     if quorum is None:
         return
+    if quorum.unheard:
+        unheard = listed(quorum.unheard, "node")
+        yield Finding(
+            Level.PROBLEM,
+            f"there is no active controller within reach: {unheard} can't be asked",
+            MAY_WORK_ELSEWHERE,
+            (Fix("raftlog doctor DIR", f"on the machines of {unheard}"),),
+            is_cause=True,
+        )
+        return
     if quorum.leader < 0:
         fixes = [
             Fix(
@@ -188,13 +221,11 @@ def check_voters(facts: Facts) -> Iterator[Finding]:
             Level.PROBLEM, "there is no active controller", meaning, tuple(fixes), is_cause=True
         )
         return
-    missing = [
-        voter
-        for voter in quorum.voters
-        if voter.silent_ms is None or voter.silent_ms > SILENT_MS_MAX
-    ]
+    missing = [voter for voter in quorum.voters if is_missing(voter)]
     spare = (len(quorum.voters) - 1) // 2 - len(missing)
     for voter in missing:
+        if voter.node_id in facts.cut_off:  # It runs, and `check_cut_off` names its link.
+            continue
         since = (
             "since the last election"
             if voter.silent_ms is None

@@ -24,7 +24,8 @@ from raftlog.text.shell import shell_command, with_options
 from ..facts import Facts, Partition
 from ..findings import NAMED_MAX, Finding, Fix, Level, listed, some, verb
 from .damage import stuck_followers
-from .health import cut_off_followers, has_hung_disk
+from .health import has_hung_disk
+from .links import cut_off_followers
 from .nodes import start_fix
 
 AUTOMATIC: Final = "auto.leader.rebalance.enable"

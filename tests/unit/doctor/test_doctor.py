@@ -39,7 +39,7 @@ from raftlog.doctor.facts import (
     Voter,
 )
 from raftlog.doctor.findings import Level, listed
-from raftlog.doctor.gathering import read_quorum
+from raftlog.doctor.survey import read_quorum
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.evidence import Evidence, JobEvidence
 from raftlog.pipeline.problems import Cause
@@ -259,6 +259,19 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             }
         },
         ["broker 2 no longer compacts 1 partition: users-3"],
+    ),
+    "cut-off": (
+        {
+            "brokers": {
+                **brokers(1, 2),
+                3: Broker(3, "c", 9092, is_fenced=True, runs_fenced=True, is_cut_off=True),
+            },
+            "health": {3: HealthReport(unreachable_leaders={1: "timed out", 2: "timed out"})},
+        },
+        [
+            "node 3 runs, but its link to node 1, the active controller, is broken, "
+            "and so is its link to node 2"
+        ],
     ),
     "unreachable-leaders": (
         {
@@ -948,6 +961,13 @@ def test_followers_that_cannot_reach_their_leader_are_not_blamed() -> None:
         assert "min.insync.replicas" not in fix.command
 
 
+def test_a_leader_that_has_handed_over_is_still_named_as_unreachable() -> None:
+    health = {1: HealthReport(), 2: HealthReport(unreachable_leaders={1: "timed out"})}
+    partitions = [partition("orders-0", (2, 3, 1), isr=(2, 3))]
+    found = examine(changed(health=health, partitions=partitions))
+    assert [finding.text for finding in found] == ["broker 2 can't fetch from broker 1: timed out"]
+
+
 def test_the_clock_that_the_others_outvote_is_named() -> None:
     # Broker 2 was corrected after the last vote. Node 7 is only a controller.
     seen = {2: 9000, 3: -86_400_000, 7: 60_000}
@@ -978,7 +998,10 @@ def test_an_unconfirmed_clock_is_compared_with_this_machine(
     facts = Facts()
     report = ClockReport(is_confirmed, {}, 40_000)
     config = SimpleNamespace(name=CLOCK_CONFIG_NAME, value=report.format())
-    with mock.patch("raftlog.admin.queries.configs.describe_configs", side_effect=[[config], []]):
+    with mock.patch(
+        "raftlog.admin.queries.configs.describe_configs",
+        lambda _brokers, resource, _names: [config] if resource.node_id == 1 else [],
+    ):
         assert clock_reports(mock.Mock(node_ids=lambda: [1, 2]), facts, now_ms=lambda: 100_000) == {
             1: report
         }
@@ -1082,6 +1105,7 @@ def test_what_is_unknown_costs_only_its_checks() -> None:
     )
     assert [finding.check for finding in examine(facts)] == ["clocks"]
     assert left_out(facts) == {
+        "cut-off": "not allowed",
         "voters": "not allowed",
         "voter-count": "not allowed",
         "missing-logs": "gone",

@@ -92,6 +92,21 @@ def test_one_controller_has_missed_the_others(
     assert findings(node) == []
 
 
+@pytest.mark.parametrize(
+    ("reason", "is_offered"), [("Connection refused", True), ("timed out", False)]
+)
+def test_no_recovery_is_offered_if_the_others_may_have_a_quorum(
+    tmp_path: Path, reason: str, is_offered: bool
+) -> None:
+    node = prepare(tmp_path, 3)
+    silent = {1: reason, 2: reason}
+    now_ms = time.time_ns() // 1_000_000
+    note = Missing(node_id=3, seen_ms=now_ms, voters=(1, 2, 3), silent=silent, empty=())
+    (node / "data" / "__cluster_metadata-0" / FILE).write_bytes(msgspec.json.encode(note))
+    (found,) = findings(node)
+    assert any("quorum recover" in fix.command for fix in found.fixes) == is_offered
+
+
 RECOVER = "raftlog quorum recover {}"
 REPLACE_ONE = "raftlog up --dir {} --replace 1"
 REPLACE_TWO = "raftlog up --dir {} --replace 1 --replace 2"

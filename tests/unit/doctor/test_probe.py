@@ -5,14 +5,14 @@ from __future__ import annotations
 import socket
 
 from raftlog.client.session import Session
+from raftlog.doctor.connections import AnsweringBrokers
 from raftlog.doctor.facts import Broker
-from raftlog.doctor.gathering import _with_silence, probe
 
 
 def probed(listener: socket.socket) -> Broker:
-    host, port = server = listener.getsockname()
+    host, port = listener.getsockname()
     session = Session(bootstrap_servers=f"{host}:{port}", timeout_s=0.5)
-    return _with_silence(Broker(1, host, port), probe(session, [server])[server])
+    return AnsweringBrokers(session).connect(Broker(1, host, port), count=1)
 
 
 def test_a_broker_that_hangs_is_timed_out() -> None:

@@ -1,0 +1,96 @@
+"""PURE checks of the links between nodes that run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from raftlog.grouping import grouped
+from raftlog.text.shell import shell_command
+
+from ..facts import Facts, Partition
+from ..findings import Finding, Fix, Level, listed, some, verb
+from .nodes import start_fix
+
+
+def check_cut_off(facts: Facts) -> Iterator[Finding]:
+    """Report brokers that answer this machine, but do not reach the active controller."""
+    assert facts.quorum is not None
+    controller = facts.quorum.leader
+    for node in sorted(facts.cut_off):
+        text = (
+            f"node {node} runs, but its link to node {controller}, the active controller, is broken"
+        )
+        others = [
+            other
+            for other in sorted(facts.live - {node, controller})
+            if _cannot_fetch(facts, node, other) or _cannot_fetch(facts, other, node)
+        ]
+        if others:
+            text += f", and so {verb(len(others), 'is its link', 'are its links')} to "
+            text += listed(others, "node")
+        meaning = (
+            f"The quorum works without it. Node {node} has stale metadata, and its replicas do not "
+            "count. Check the network, the firewall and the names between these machines. "
+            "The node returns by itself after the repair."
+        )
+        fix = Fix(
+            shell_command(
+                "raftlog",
+                "configs",
+                "get",
+                "broker",
+                min(facts.live, default=node),
+                "controller.quorum.voters",
+            ),
+            f"shows the addresses that node {node} must reach",
+        )
+        subjects = (f"broker {node}", f"controller {controller}")
+        yield Finding(Level.PROBLEM, text, meaning, (fix,), subjects, is_cause=True)
+
+
+def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
+    """Report brokers that run, but from which others can't fetch, if that has shrunk an ISR."""
+    links = grouped(
+        (leader, (follower, partition.name))
+        for partition in facts.partitions or ()
+        for follower, leader in _broken_links(facts, partition)
+        if facts.cut_off.isdisjoint((follower, leader))  # `check_cut_off` names those.
+    )
+    for leader, pairs in sorted(links.items()):
+        followers = sorted({follower for follower, _ in pairs})
+        names = sorted({name for _, name in pairs})
+        error = (facts.health or {})[followers[0]].unreachable_leaders[leader]
+        describe = shell_command(
+            "raftlog", "configs", "get", "broker", leader, "advertised.listeners"
+        )
+        yield Finding(
+            Level.PROBLEM,
+            f"{listed(followers, 'broker')} can't fetch from broker {leader}: {error}",
+            f"{some(names, 'partition')} {verb(len(names), 'is', 'are')} under-replicated. "
+            "Check the network and the firewall between them, "
+            f"and the address that broker {leader} advertises to other brokers.",
+            (Fix(describe, "shows the address"), start_fix(facts, leader)),
+            (*map(str, names), f"broker {leader}"),
+            is_cause=True,
+        )
+
+
+def cut_off_followers(facts: Facts, partition: Partition) -> list[int]:
+    """Return the replicas that are not in sync because of a broken link to the leader."""
+    ends = {node for link in _broken_links(facts, partition) for node in link}
+    return [node for node in partition.missing if node in ends]
+
+
+def _broken_links(facts: Facts, partition: Partition) -> Iterator[tuple[int, int]]:
+    """Yield the links that keep replicas out of the ISR: who can't fetch, and from whom."""
+    for node in partition.missing:
+        if _cannot_fetch(facts, node, partition.leader):
+            yield node, partition.leader
+        # A former leader that has handed over stays out until the others reach it again.
+        elif node in (facts.health or {}) and _cannot_fetch(facts, partition.leader, node):
+            yield partition.leader, node
+
+
+def _cannot_fetch(facts: Facts, follower: int, leader: int) -> bool:
+    report = (facts.health or {}).get(follower)
+    return report is not None and leader in report.unreachable_leaders
