@@ -9,7 +9,7 @@ from __future__ import annotations
 import socket
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from raftlog.codes import ApiKey
 from raftlog.system.clocks import monotonic_s
@@ -17,7 +17,7 @@ from raftlog.system.clocks import monotonic_s
 from .deadlines import limited
 from .errors import ClientError, NoAnswer, Unreachable
 from .known_brokers import Address
-from .lookups import addresses_in, metadata_request
+from .lookups import metadata_request
 from .session import CONNECT_TIMEOUT_S_MAX, Session
 from .wire import WireClient
 
@@ -70,9 +70,9 @@ def _is_unlisted(session: Session, server: Address) -> bool:
             suppress(ClientError),
             WireClient(*witness, timeout_s=CHECK_TIMEOUT_S, login=session.login) as client,
         ):
-            metadata = client.request(ApiKey.METADATA, metadata_request(()))
-            if metadata.cluster_id == known.cluster_id:
-                return server not in addresses_in(metadata).values()
+            cluster = _describe_cluster(client)
+            if cluster.cluster_id == known.cluster_id:
+                return all((each.host, each.port) != server for each in cluster.brokers)
     return False
 
 
@@ -133,9 +133,15 @@ def _probe(
 
 def cluster_id_at(client: WireClient) -> str | None:
     """Return the id of a broker's cluster. Raises ClientError."""
-    # A broker that is cut off answers only one Metadata request, so leave that to the caller.
+    return getattr(_describe_cluster(client), "cluster_id", None)
+
+
+def _describe_cluster(client: WireClient) -> Any:
+    """Return a response with the cluster's id and its live brokers.
+
+    raftlog's Metadata still lists a broker just after its fencing. Also, a broker that is cut off
+    answers only one such request, which the caller may need.
+    """
     if client.supports(ApiKey.DESCRIBE_CLUSTER):
-        answer = client.request(ApiKey.DESCRIBE_CLUSTER, {})
-    else:
-        answer = client.request(ApiKey.METADATA, metadata_request(()))
-    return getattr(answer, "cluster_id", None)
+        return client.request(ApiKey.DESCRIBE_CLUSTER, {})
+    return client.request(ApiKey.METADATA, metadata_request(()))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from raftlog.admin.queries.cluster import configured_voters, registered_brokers
@@ -17,6 +18,7 @@ from raftlog.client.brokers import leaders_or_errors
 from raftlog.client.connecting import cluster_id_at
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.known_brokers import Address
+from raftlog.client.lookups import addresses_in
 from raftlog.client.parallel import both, in_parallel
 from raftlog.client.session import Session, parse_servers
 from raftlog.codes import ApiKey
@@ -65,20 +67,18 @@ class Survey:
     def find_brokers(self, *, with_fenced: bool) -> None:
         """Connect to the brokers. Raises ClientError if there is not even metadata."""
         self._ask_for_metadata()
-        live = [Broker(one.node_id, one.host, one.port) for one in self.metadata.brokers]
-        self.brokers.live = {broker.node_id for broker in live}
         self.brokers.known_leaders = leaders_or_errors(self.metadata)
-
-        def connect(broker: Broker) -> Broker:
-            return self.brokers.connect(broker, count=self._connections)
-
-        def find_fenced() -> list[Broker]:
-            fenced = self._fenced_brokers()
-            return list(in_parallel(self._probe_fenced, fenced).values()) if with_fenced else fenced
-
-        connected, fenced = both(lambda: in_parallel(connect, live), find_fenced)
-        self._nodes = {one.node_id: one for one in sorted([*connected.values(), *fenced])}
-        self._facts.brokers = self._nodes
+        listed = [Broker(one.node_id, one.host, one.port) for one in self.metadata.brokers]
+        connected, fenced = both(
+            lambda: in_parallel(partial(self.brokers.connect, count=self._connections), listed),
+            self._fenced_brokers,
+        )
+        if with_fenced:
+            fenced = list(in_parallel(self._probe_fenced, fenced).values())
+        # The metadata still lists a broker that was just fenced.
+        nodes = {one.node_id: one for one in (*connected.values(), *fenced)}
+        self._facts.brokers = self._nodes = dict(sorted(nodes.items()))
+        self.brokers.live = self._facts.live
 
     def _ask_for_metadata(self) -> None:
         given = self.session.addresses
@@ -107,14 +107,14 @@ class Survey:
         return [
             Broker(one.broker_id, one.host, one.port, is_fenced=True)
             for one in registered
-            if one.broker_id not in self.brokers.live
+            if getattr(one, "is_fenced", False) or one.broker_id not in addresses_in(self.metadata)
         ]
 
     def _probe_fenced(self, broker: Broker) -> Broker:
+        listed = addresses_in(self.metadata)
         # Another broker or another cluster may have its address by now.
-        if any((one.host, one.port) == (broker.host, broker.port) for one in self.metadata.brokers):
-            return broker
-        self.brokers.connect(broker, count=1)
+        if (broker.host, broker.port) not in listed.values():
+            self.brokers.connect(broker, count=1)
         with suppress(ClientError):
             if cluster_id_at(self.brokers.client(broker.node_id)) == self.brokers.cluster_id:
                 return broker._replace(runs_fenced=True)
