@@ -292,11 +292,16 @@ def show(outcome: Outcome, options: Options, *, report: Path | None, as_json: bo
             "seed": options.seed,
             "problems": outcome.problems,
             "resumptions": resumptions,
+            "tuned": list(outcome.tuned),
         }
         if outcome.from_followers is not None:
             fields["records_from_followers"] = outcome.from_followers
         print_json({**fields, **verdict_fields(outcome.verdict)})
         return
+    for line in outcome.tuned:
+        print_text(f"tuned {line}")
+    if not outcome.tuned:
+        print_text("nodes and clients ran with their default settings")
     print_verdict(outcome.verdict, unsure=outcome.unsure)
     if outcome.from_followers is not None:
         print_text(f"{outcome.from_followers:,} records were read from followers")

@@ -5,6 +5,7 @@ Start with `run.py`, which has one run from its start to its verdict.
 The plan:
     options.py          the options of a run
     scenario.py         reads the scenarios in `scenarios/`, which are lists of steps
+    tuning.py           the settings in which a run differs from the defaults
 The cluster and its faults:
     cluster.py          the node processes and their disks
     faults.py           carries out the steps of a scenario

@@ -7,11 +7,10 @@ import contextlib
 import time
 from typing import Any, Final
 
+from . import tuning
 from .client_base import (
-    DELIVERY_TIMEOUT_MS,
     EXIT_INCOMPLETE,
     FINAL_TIMEOUT_S,
-    METADATA_REFRESH_MS,
     OUTSTANDING_MAX,
     POLL_RECORDS_MAX,
     Spec,
@@ -60,9 +59,7 @@ async def started_producer(spec: Spec, *, timeout_s: float = CLOSE_TIMEOUT_S, **
         client_id=spec.name,
         acks=spec.acks,
         enable_idempotence=spec.idempotent,
-        request_timeout_ms=DELIVERY_TIMEOUT_MS // 2,
-        metadata_max_age_ms=METADATA_REFRESH_MS,
-        linger_ms=5,
+        **spec.tuned(tuning.AIOKAFKA_PRODUCERS),
         **more,
     )
     try:
@@ -148,8 +145,7 @@ def new_consumer(spec: Spec, **more: Any) -> Any:
         client_id=spec.name,
         enable_auto_commit=False,
         auto_offset_reset="none",
-        request_timeout_ms=DELIVERY_TIMEOUT_MS,
-        metadata_max_age_ms=METADATA_REFRESH_MS,
+        **spec.tuned(tuning.AIOKAFKA_CONSUMERS),
         **more,
     )
 

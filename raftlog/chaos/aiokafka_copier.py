@@ -21,7 +21,6 @@ from .client_base import (
     GIVEN_UP_SHARE,
     LAST_COPIER,
     POLL_RECORDS_MAX,
-    TRANSACTION_TIMEOUT_MS,
     Spec,
     Stop,
     copy_fields,
@@ -30,6 +29,7 @@ from .client_base import (
     unique_values,
 )
 from .history import Recorder
+from .tuning import TRANSACTION_TIMEOUT_MS
 
 
 def copy(spec: Spec, stop: Stop) -> int:

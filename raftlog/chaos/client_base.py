@@ -14,11 +14,8 @@ from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from .history import IDS_PER_PROCESS, Recorder
+from .tuning import Settings
 
-# After this time without a response, the outcome of a write is unknown.
-DELIVERY_TIMEOUT_MS: Final = 8000
-# Short, so that a client soon finds the successor of a leader that does not respond.
-METADATA_REFRESH_MS: Final = 400
 OUTSTANDING_MAX: Final = 400  # Writes of one producer that wait for an answer.
 FLUSH_TIMEOUT_S: Final = 12.0
 POLL_RECORDS_MAX: Final = 500
@@ -28,7 +25,6 @@ EXIT_INCOMPLETE: Final = 1
 COPIER: Final = "copier"
 # This role runs after the faults, and ends when the whole topic is mirrored.
 LAST_COPIER: Final = "last-copier"
-TRANSACTION_TIMEOUT_MS: Final = 10_000
 COPY_TIMEOUT_S: Final = 30.0  # The limit for one step of a transaction.
 COPY_PAUSE_S: Final = 0.3  # After an error.
 STOP_POLL_S: Final = 0.05
@@ -56,6 +52,11 @@ class Spec:
     idempotent: bool = True
     protocol: str = "classic"  # The group protocol: classic or consumer.
     rack: str = ""  # Only a follower-reader has a rack.
+    is_tuned: bool = True
+
+    def tuned(self, settings: Settings) -> dict[str, Any]:
+        """Return these settings of `tuning`, or none if the client runs with its defaults."""
+        return dict(settings) if self.is_tuned else {}
 
     def to_json(self) -> str:
         return json.dumps(asdict(self))

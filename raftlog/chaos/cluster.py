@@ -47,17 +47,6 @@ RACK_AWARE: Final = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 # For clients, brokers and controllers. With namespaces, each node has its own address.
 NAMESPACE_PORTS: Final = (9092, 9094, 9093)
 
-# Shorter than Kafka's defaults, so that sessions time out during a run of one minute.
-SETTINGS: Final[Mapping[str, str]] = {
-    "replica.lag.time.max.ms": "4000",
-    "leader.imbalance.check.interval.seconds": "10",
-    "offsets.topic.num.partitions": "6",
-    "transaction.state.log.num.partitions": "6",
-    "group.initial.rebalance.delay.ms": "0",
-    "log.segment.bytes": "1048576",
-    "log.flush.offset.checkpoint.interval.ms": "5000",
-}
-
 
 class Listeners(NamedTuple):
     host: str
@@ -201,7 +190,10 @@ class ChaosCluster:
             for j, listeners in self._listeners.items()
             if j in self._controllers
         }
-        return Namespaces(numbers, controller_port=NAMESPACE_PORTS[-1], seed=seed)
+        _, broker_port, controller_port = NAMESPACE_PORTS
+        return Namespaces(
+            numbers, controller_port=controller_port, broker_port=broker_port, seed=seed
+        )
 
     def _prepare(self, node_id: int) -> NodeProcess:
         """Write the configuration of a node, and format its data directory."""
@@ -213,7 +205,6 @@ class ChaosCluster:
         if node_id in self._controllers:
             controller = f",CONTROLLER://{listeners.host}:{listeners.controller}"
         more = {
-            **SETTINGS,
             **cluster_settings(len(self._controllers)),
             **self._settings,
             **(

@@ -13,7 +13,7 @@ from raftlog.local.processes import raftlog_command
 
 from .cluster import ChaosCluster
 from .corruption import committed_segments, corrupt
-from .links import CONTROLLER, KINDS, REPLICATION, Slowness
+from .links import BROKER_PORT, CONTROLLER, KINDS, REPLICATION, Slowness
 from .moves import Moves
 from .namespaces import CLIENTS, CLIENTS_NODE, Namespaces
 from .timeline import Kill, Timeline
@@ -144,6 +144,9 @@ class Faults:
             case "follower":
                 others = [node_id for node_id in running if node_id != view.controller]
                 return [min(others, key=view.leads)] if others else []
+            case "other":
+                excluded = (view.controller, *self._chosen)
+                return [node_id for node_id in running if node_id not in excluded][:1]
             case "read-follower":
                 read = {
                     node_id: count
@@ -355,6 +358,11 @@ class Faults:
             others = [self._clients_node()]
         outward = [(source, target) for source in chosen for target in others]
         inward = [(target, source) for source, target in outward]
+        if links == BROKER_PORT:
+            self.cluster.links.cut(inward, kinds=(BROKER_PORT,))
+            text = f"closed the broker port of {named(chosen)} to {named(others)}"
+            self._record_network_fault("cut", text)
+            return
         kinds = {
             "all": KINDS,
             "controller": (CONTROLLER,),

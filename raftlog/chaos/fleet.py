@@ -77,6 +77,7 @@ class Fleet:
         observes: bool,
         racks: Sequence[str] = (),
         copies: bool = False,
+        is_tuned: bool = True,
     ) -> None:
         self.libraries = (LIBRDKAFKA, AIOKAFKA) if has_aiokafka() else (LIBRDKAFKA,)
         self._common: dict[str, Any] = {
@@ -84,6 +85,7 @@ class Fleet:
             "topic": topic,
             "partitions": partitions,
             "history": str(history),
+            "is_tuned": is_tuned,
         }
         self._log = log
         self._copies = copies

@@ -7,6 +7,7 @@ line with one write, so that lines are never mixed. All of them use the machine'
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -134,10 +135,44 @@ class RackReads:
         )
 
 
+class ClientPauses:
+    """When each client has written to or read from each partition.
+
+    One quick client must not hide that another is stuck. The members of a group count as one
+    client, because partitions move between them. Copiers are left out.
+    """
+
+    def __init__(self) -> None:
+        self._open: dict[int, tuple[str, str | None]] = {}  # The client, and a send's partition.
+        self._times_ns: dict[tuple[str, str], list[int]] = defaultdict(list)
+
+    def take(self, event: dict[str, Any]) -> None:
+        if event["type"] == "invoke":
+            # A name such as "rd-member-2.7" ends with the numbers of the member and the process.
+            client = re.sub(
+                r"(member|consumer|copier)-\d+$", r"\1", event["process"].partition(".")[0]
+            )
+            if event["f"] in ("send", "poll") and not client.endswith("copier"):
+                self._open[event["id"]] = client, event.get("partition")
+        elif (began := self._open.pop(event["id"], None)) and event["type"] == "ok":
+            client, written = began
+            for partition in {written} if written else {name for name, *_ in event["records"]}:
+                self._times_ns[client, partition].append(event["time_ns"])
+
+    def longest(self, *, since_ns: int, end_ns: int) -> tuple[float, str]:
+        """Return the longest pause in seconds, and whose it was."""
+        pauses = (
+            (_longest_gap_s(times, since_ns=since_ns, end_ns=end_ns), f"{client} on {partition}")
+            for (client, partition), times in self._times_ns.items()
+        )
+        return max(pauses, default=(0.0, "no client"))
+
+
 class HistoryReader:
     """Reads the growing history, and keeps the rates and times of acknowledged writes."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, pauses: ClientPauses | None = None) -> None:
+        self._pauses = pauses
         self._path = path
         self._position = 0
         self._partial_line = b""
@@ -152,6 +187,8 @@ class HistoryReader:
 
     def read_new(self) -> None:
         for event in self._events():
+            if self._pauses is not None:
+                self._pauses.take(event)
             kind = event["type"]
             f = event.get("f")
             if kind == "invoke" and f == "send":

@@ -13,12 +13,11 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from . import tuning
 from .client_base import (
-    DELIVERY_TIMEOUT_MS,
     EXIT_INCOMPLETE,
     FINAL_TIMEOUT_S,
     FLUSH_TIMEOUT_S,
-    METADATA_REFRESH_MS,
     OUTSTANDING_MAX,
     POLL_RECORDS_MAX,
     Spec,
@@ -29,17 +28,6 @@ from .client_base import (
 )
 from .history import Recorder
 
-# If a write times out that may have been stored, librdkafka sends the following ones again under a
-# new producer epoch, which may duplicate them. So the time-out of its idempotent producer is longer
-# than any fault.
-IDEMPOTENT_DELIVERY_TIMEOUT_MS: Final = 120_000
-# The same happens if librdkafka gives up a request: a later write may reach the new leader first,
-# which refuses the earlier one as out of order (`raftlog docs client-pitfalls`).
-IDEMPOTENT_REQUEST_TIMEOUT_MS: Final = 60_000
-REQUEST_TIMEOUT_MS: Final = 4000
-# A machine that hangs keeps its connections open. So the producers without idempotence time out
-# soon, and ask another node for the new leader.
-IMPATIENT_REQUEST_TIMEOUT_MS: Final = 500
 POLL_TIMEOUT_S: Final = 0.2
 COMMIT_PAUSE_S: Final = 0.5
 OBSERVE_PAUSE_S: Final = 1.0
@@ -64,9 +52,7 @@ def client_settings(spec: Spec, **more: Any) -> dict[str, Any]:
         "bootstrap.servers": spec.bootstrap_servers,
         "client.id": spec.name,
         "error_cb": lambda error: note(spec, str(error)),
-        "reconnect.backoff.max.ms": 500,
-        "topic.metadata.refresh.interval.ms": METADATA_REFRESH_MS,
-        "socket.timeout.ms": REQUEST_TIMEOUT_MS + 1000,
+        **spec.tuned(tuning.LIBRDKAFKA),
         "logger": logging.getLogger("chaos"),
         **more,
     }
@@ -88,26 +74,11 @@ class _ProducerLoop:
         self.recorder = recorder
         self.outstanding = 0
         self.is_fatal = False
-        request_timeout_ms = (
-            IDEMPOTENT_REQUEST_TIMEOUT_MS if spec.idempotent else IMPATIENT_REQUEST_TIMEOUT_MS
-        )
-        delivery_timeout_ms = (
-            IDEMPOTENT_DELIVERY_TIMEOUT_MS if spec.idempotent else DELIVERY_TIMEOUT_MS
-        )
-        # Without idempotence, a retry could store a record twice.
-        extra_settings: dict[str, Any] = {} if spec.idempotent else {"retries": 0}
+        timeouts = tuning.IDEMPOTENT_PRODUCERS if spec.idempotent else tuning.PLAIN_PRODUCERS
         self.producer = Producer(
             client_settings(spec, error_cb=self._on_error)
-            | {
-                "enable.idempotence": spec.idempotent,
-                "acks": spec.acks,
-                "linger.ms": 5,
-                "message.timeout.ms": delivery_timeout_ms,
-                "request.timeout.ms": request_timeout_ms,
-                # This also limits metadata requests.
-                "socket.timeout.ms": request_timeout_ms + 100,
-                **extra_settings,
-            }
+            | {"enable.idempotence": spec.idempotent, "acks": spec.acks}
+            | spec.tuned(timeouts)
         )
 
     def run(self, stop: Stop, next_value: Callable[[], int]) -> None:
@@ -229,7 +200,7 @@ def join(spec: Spec, stop: Stop) -> int:
     extra_settings: dict[str, Any] = (
         {"group.protocol": "consumer"}
         if spec.protocol == "consumer"
-        else {"session.timeout.ms": 6000}
+        else spec.tuned(tuning.CLASSIC_MEMBERS)
     )
     consumer = Consumer(
         client_settings(spec)

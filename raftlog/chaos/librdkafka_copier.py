@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from typing import Any
 
 from .client_base import (
     COPY_PAUSE_S,
     COPY_TIMEOUT_S,
     GIVEN_UP_SHARE,
     LAST_COPIER,
-    TRANSACTION_TIMEOUT_MS,
     Spec,
     Stop,
     copy_fields,
@@ -26,8 +25,7 @@ from .client_base import (
 )
 from .history import Recorder
 from .librdkafka_clients import ADMIN_TIMEOUT_S, client_settings, record_poll
-
-SESSION_TIMEOUT_MS: Final = 6000
+from .tuning import CLASSIC_MEMBERS, TRANSACTION_TIMEOUT_MS
 
 
 def copy(spec: Spec, stop: Stop) -> int:
@@ -63,9 +61,7 @@ class _Copier:
             "enable.auto.commit": False,
             "auto.offset.reset": "earliest",
         }
-        self.consumer = Consumer(
-            common | reads | {"group.id": spec.group, "session.timeout.ms": SESSION_TIMEOUT_MS}
-        )
+        self.consumer = Consumer(common | reads | {"group.id": spec.group, **CLASSIC_MEMBERS})
         self.producer = Producer(
             common
             | {

@@ -33,6 +33,8 @@ from raftlog.system.loops import new_loop
 CONTROLLER: Final = "controller"
 REPLICATION: Final = "replication"
 KINDS: Final = (CONTROLLER, REPLICATION)
+# The part of REPLICATION that goes to the listener of a broker. It can only be cut.
+BROKER_PORT: Final = "broker-port"
 HOST: Final = "127.0.0.1"
 CHUNK_BYTES: Final = 65536
 # The chunks queued in one direction of a connection. At this limit the proxy stops reading, and TCP
@@ -185,6 +187,8 @@ class Links(Network):
             first, source = await _read_source(reader)
         outbound = self._direction(source, target, kind)
         inbound = self._direction(target, source, kind)
+        port = self._direction(source, target, BROKER_PORT) if kind == REPLICATION else outbound
+        await port.open.wait()
         await outbound.open.wait()  # The TCP handshake needs both directions.
         await inbound.open.wait()
         try:
@@ -194,7 +198,7 @@ class Links(Network):
         if first:
             target_writer.write(first)
         pipes = [
-            asyncio.create_task(self._pipe(reader, target_writer, outbound, inbound)),
+            asyncio.create_task(self._pipe(reader, target_writer, outbound, inbound, port)),
             asyncio.create_task(self._pipe(target_reader, writer, inbound, outbound)),
         ]
         try:
@@ -209,6 +213,7 @@ class Links(Network):
         writer: asyncio.StreamWriter,
         direction: Direction,
         reverse: Direction,
+        port: Direction | None = None,
     ) -> None:
         """Forward data in one direction until the end of the connection.
 
@@ -236,6 +241,8 @@ class Links(Network):
                 due_s, chunk = await queue.get()
                 if due_s > loop.time():
                     await asyncio.sleep(due_s - loop.time())
+                if port is not None:
+                    await port.open.wait()
                 await direction.open.wait()
                 if not chunk:
                     return

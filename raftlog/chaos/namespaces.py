@@ -23,7 +23,7 @@ from typing import Final, TypeVar
 from raftlog.client.errors import ClientError
 from raftlog.system import namespaces
 
-from .links import CONTROLLER, REPLICATION, Network
+from .links import BROKER_PORT, CONTROLLER, REPLICATION, Network
 
 CLIENTS: Final = "clients"  # The kind of the links between nodes and clients.
 CLIENTS_NODE: Final = 0  # The node id that stands for all clients. Nodes are numbered from 1.
@@ -61,12 +61,20 @@ class Namespaces(Network):
     in the clients' namespace.
     """
 
-    def __init__(self, node_ids: Iterable[int], *, controller_port: int, seed: int) -> None:
+    def __init__(
+        self,
+        node_ids: Iterable[int],
+        *,
+        controller_port: int,
+        seed: int,
+        broker_port: int | None = None,
+    ) -> None:
         """Create and enter the namespaces. Raises ClientError if the system does not allow it."""
         if (missing := namespaces.what_is_missing()) is not None:
             raise ClientError(missing)
         super().__init__(seed=seed)
         self._controller_port = controller_port
+        self._broker_port = broker_port  # The listener for other brokers.
         # When the last delayed packet is delivered. Packets keep their order.
         self._due_s: dict[tuple[int, int, str], float] = {}
         self._ports: dict[int, _Port] = {}
@@ -129,6 +137,13 @@ class Namespaces(Network):
         target = self._by_address.get(packet[_DESTINATION_BYTES])
         if target is None:
             return
+        port = self._directions.get((source, target, BROKER_PORT))
+        if (
+            port is not None
+            and not port.open.is_set()
+            and _ports_of(packet)[1] == self._broker_port
+        ):
+            return
         key = (source, target, self._kind_of(source, target, packet))
         direction = self._directions.get(key)
         if direction is None:
@@ -145,17 +160,21 @@ class Namespaces(Network):
         """The kind of the link, by the port of the listener."""
         if CLIENTS_NODE in (source, target):
             return CLIENTS
-        # The low four bits are the length of the IP header in words. The TCP ports follow it.
-        header_end = 4 * (packet[0] & 0xF)
-        if packet[_PROTOCOL_BYTE] != _TCP or len(packet) < header_end + 4:
-            return REPLICATION
-        ports = struct.unpack_from(">HH", packet, header_end)
-        return CONTROLLER if self._controller_port in ports else REPLICATION
+        return CONTROLLER if self._controller_port in _ports_of(packet) else REPLICATION
 
     def _deliver(self, target: int, packet: bytes) -> None:
         # If the device is full, the packet is lost, as in a real network.
         with contextlib.suppress(OSError):
             os.write(self._ports[target].device, packet)
+
+
+def _ports_of(packet: bytes) -> tuple[int, ...]:
+    """Return the source port and the destination port. Both are 0 unless it is a TCP packet."""
+    # The low four bits are the length of the IP header in words. The TCP ports follow it.
+    header_end = 4 * (packet[0] & 0xF)
+    if packet[_PROTOCOL_BYTE] != _TCP or len(packet) < header_end + 4:
+        return 0, 0
+    return struct.unpack_from(">HH", packet, header_end)
 
 
 def _make_port(node_id: int) -> _Port:

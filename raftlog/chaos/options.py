@@ -15,6 +15,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.session import parse_servers
 from raftlog.text.addresses import servers_text
 
+from . import tuning
 from .scenario import Scenario, load, load_all, random_rounds
 
 NODE_COUNTS: Final = (3, 5)
@@ -44,6 +45,19 @@ class Options:
     copies: bool = False
     former_python: str | None = None  # The Python of the release that is upgraded.
     spare_nodes: int = 0
+    is_tuned: bool = True
+
+    @property
+    def node_settings(self) -> dict[str, str]:
+        has_tuned_nodes = self.is_tuned and self.bootstrap_servers is None
+        return {**(tuning.NODES if has_tuned_nodes else {}), **self.settings}
+
+    @property
+    def tuned(self) -> list[str]:
+        """What differs from the defaults, in lines for a report."""
+        return tuning.describe(
+            self.node_settings, has_tuned_clients=self.is_tuned, copies=self.copies
+        )
 
 
 def make_options(
@@ -113,6 +127,7 @@ def make_options(
         in_racks=scenario.in_racks,
         copies=copies or scenario.copies,
         spare_nodes=scenario.spare_nodes,
+        is_tuned=scenario.tuned,
         former_python=None if upgrade_from is None else str(upgrade_from.absolute()),
     )
 

@@ -73,6 +73,7 @@ def page(outcome: Outcome, *, title: str, seed: int) -> str:
         *_problems(outcome),
         *_resumptions(outcome.timeline),
         *_anomalies(outcome),
+        *_settings(outcome),
         "<h2>What happened</h2><table>",
         *(
             f"<tr><td class='n'>{event.at_s:.1f}</td><td>{html.escape(event.text)}</td></tr>"
@@ -243,6 +244,16 @@ def _problems(outcome: Outcome) -> Iterator[str]:
         yield "<h2>Problems</h2><ul>"
         yield from (f"<li>{html.escape(problem)}</li>" for problem in outcome.problems)
         yield "</ul>"
+
+
+def _settings(outcome: Outcome) -> Iterator[str]:
+    yield "<h2>Settings</h2>"
+    if not outcome.tuned:
+        yield "<p>Nodes and clients ran with their default settings.</p>"
+        return
+    yield "<p>These were tuned. With default settings, pauses may be longer.</p><ul>"
+    yield from (f"<li>{html.escape(line)}</li>" for line in outcome.tuned)
+    yield "</ul>"
 
 
 def _resumptions(timeline: Timeline) -> Iterator[str]:

@@ -17,7 +17,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -33,7 +33,7 @@ from .client_base import copy_topic
 from .cluster import ChaosCluster, rack_of
 from .faults import Faults, named
 from .fleet import AIOKAFKA, LIBRDKAFKA, Fleet
-from .history import HistoryReader
+from .history import ClientPauses, HistoryReader
 from .history_file import check_history
 from .moves import Moves
 from .options import Options
@@ -71,6 +71,7 @@ class Outcome:
     unsure: int
     # Records that were read from followers. None if no client is in a rack.
     from_followers: int | None = None
+    tuned: tuple[str, ...] = ()  # See `Options.tuned`.
 
     @property
     def passed(self) -> bool:
@@ -107,7 +108,8 @@ class ChaosRun:
         self.history = options.history or self.directory / "history.jsonl"
         if self.history.exists() and self.history.stat().st_size:
             raise ClientError(f"{self.history} already has a history")
-        self.reader = HistoryReader(self.history)
+        self._pauses = None if options.is_tuned else ClientPauses()
+        self.reader = HistoryReader(self.history, self._pauses)
         self.cluster: ChaosCluster | None = None
         self.fleet: Fleet | None = None
         self.watch: TopicWatch | None = None
@@ -152,7 +154,7 @@ class ChaosRun:
             self.cluster = ChaosCluster(
                 options.nodes,
                 directory=self.directory,
-                settings=options.settings,
+                settings=options.node_settings,
                 seed=options.seed,
                 in_namespaces=options.in_namespaces,
                 in_racks=options.in_racks,
@@ -192,6 +194,7 @@ class ChaosRun:
             observes=not options.isolates,
             racks=self._racks(),
             copies=options.copies,
+            is_tuned=options.is_tuned,
         )
         missing = "" if len(self.fleet.libraries) > 1 else " (aiokafka is not installed)"
         self.log(
@@ -323,13 +326,16 @@ class ChaosRun:
             for part in scenario.rounds:
                 if part is not scenario:
                     self.log(f"{part.name}: {part.title}")
-                self._round(part, self.faults)
+                limit_s = part.repeated_limit_s if number > 1 else part.writes_resume_within_s
+                self._round(replace(part, writes_resume_within_s=limit_s), self.faults)
             if time.monotonic() >= end_s:
                 return
 
     def _round(self, scenario: Scenario, faults: Faults) -> None:
         """Carry out the steps, heal all faults, and measure the recovery."""
         began_ns = time.monotonic_ns()
+        assert self.watch is not None
+        before = self.watch.newest()
         # The times of the first fault and of the last repair, by the values of `Scenario.measure`.
         moments: dict[str, int] = {}
         for step in scenario.steps:
@@ -348,9 +354,23 @@ class ChaosRun:
         healed_s = time.monotonic()
         took_s = self._wait_resumed(measured_ns, limit_s=scenario.writes_resume_within_s)
         in_sync_s = self._wait_in_sync(healed_s)
+        if self._pauses is not None or scenario.repair_pauses_s_max is not None:
+            # The return of a replica to the ISR may still cause a pause.
+            self.sleep(CALM_S + (scenario.repair_pauses_s_max or 0))
         if scenario.measure == "fault" and took_s is not None:
             took_s = self.reader.longest_silence_s(self.partitions, since_ns=measured_ns)
         self._note_resumption(scenario, measured_ns, took_s, in_sync_s)
+        if self._pauses is not None:
+            self._check_pause(
+                scenario.name, "of a client", measured_ns, scenario.writes_resume_within_s
+            )
+        if scenario.repair_pauses_s_max is not None:
+            repaired_ns = int(healed_s * NS_PER_S)
+            self._check_pause(
+                scenario.name, "after the repair", repaired_ns, scenario.repair_pauses_s_max
+            )
+        if scenario.keeps_leaders and self.watch.newest().has_failed_over_since(before):
+            self._add_problems([f"{scenario.name}: a leader or the active controller has changed"])
         if scenario.reads_resume_within_s is not None:
             self._check_reads(
                 scenario.name,
@@ -358,6 +378,17 @@ class ChaosRun:
                 healed_ns=int(healed_s * NS_PER_S),
                 limit_s=scenario.reads_resume_within_s,
             )
+
+    def _check_pause(self, name: str, what: str, since_ns: int, limit_s: float) -> None:
+        if self._pauses is None:
+            pause_s = self.reader.longest_silence_s(self.partitions, since_ns=since_ns)
+            whose = "all producers"
+        else:
+            pause_s, whose = self._pauses.longest(since_ns=since_ns, end_ns=time.monotonic_ns())
+        text = f"longest pause {what}: {pause_s:.1f} s, {whose} (limit {limit_s:g} s)"
+        self.log(text)
+        if pause_s > limit_s:
+            self.problems.append(f"{name}: {text}")
 
     def _check_reads(self, name: str, *, measured_ns: int, healed_ns: int, limit_s: float) -> None:
         """Check that consumers read from all followers again, and did not stall for too long.
@@ -481,4 +512,5 @@ class ChaosRun:
             self.history,
             self.reader.unsure,
             from_followers,
+            tuple(self.options.tuned),
         )

@@ -7,6 +7,7 @@ does one action. `nodes` names the nodes by their role at that moment, or by num
     leader:N                   the leader of partition N
     controller                 the active controller
     follower                   the node that leads fewest partitions, and is not the controller
+    other                      a node that is neither the controller nor chosen
     read-follower              the follower from which consumers read most partitions
     coordinator                the node that leads most partitions of __transaction_state
     random                     any node
@@ -14,6 +15,14 @@ does one action. `nodes` names the nodes by their role at that moment, or by num
     majority                   as many nodes as a majority of voters
     majority-with-controller   the same, including the active controller
     chosen                     the nodes of the previous step
+
+The step `cut` takes these `links`:
+
+    all                        all links to other nodes
+    controller                 the connections to controllers
+    replication                the connections between brokers
+    broker-port                only those that other brokers open to `nodes`, as a firewall does
+    clients                    the connections of clients
 """
 
 from __future__ import annotations
@@ -35,7 +44,7 @@ from .faults import Faults
 
 SCENARIO_SUFFIX: Final = ".toml"
 SLOW_ROUNDS_SHARE: Final = 0.3  # The share of random rounds that also have slow links.
-LINK_KINDS: Final = ("all", "controller", "replication", "clients")
+LINK_KINDS: Final = ("all", "controller", "replication", "broker-port", "clients")
 DIRECTIONS: Final = ("both", "out", "in")
 MEASURES: Final = ("fault", "cure")
 
@@ -74,6 +83,12 @@ class Scenario:
     faults that no cluster can survive, it is the time from the last repair until all partitions
     have acknowledged a new write.
 
+    Unless `tuned` is false, nodes and clients get the settings of tuning.py. Otherwise they have
+    their defaults, and the limit also holds for each single producer, consumer and group.
+    `repeated_within_s` replaces the limit after the first round: nodes are more patient with a link
+    that has failed lately. `repair_pauses_s_max` limits the pauses after the last repair. With
+    `keeps_leaders`, a new leader or active controller is a problem.
+
     With `reads_resume_within_s`, each node is in a rack of its own, with a consumer that reads from
     the replica there. It limits the longest time in which such a consumer read nothing from a
     partition, and the time until consumers read from all followers again after all replicas are in
@@ -99,6 +114,14 @@ class Scenario:
     copies: bool = False
     spare_nodes: int = 0
     parts: tuple[Scenario, ...] = ()
+    tuned: bool = True
+    repeated_within_s: float | None = None
+    repair_pauses_s_max: float | None = None
+    keeps_leaders: bool = False
+
+    @property
+    def repeated_limit_s(self) -> float:
+        return self.repeated_within_s or self.writes_resume_within_s
 
     @property
     def rounds(self) -> tuple[Scenario, ...]:
@@ -190,6 +213,8 @@ def parse(text: str, file_name: str) -> Scenario:
             {"about": "", "writes_resume_within_s": raw["writes_resume_within_s"], **part}
             for part in raw.pop("parts", ())
         ]
+        if any("tuned" in part for part in parts):
+            raise ValueError("tuned applies to the whole scenario: put it before the parts")
         scenario = _scenario(
             raw,
             name=file_name.removesuffix(SCENARIO_SUFFIX),
@@ -210,6 +235,12 @@ def _scenario(raw: dict[str, Any], **more: Any) -> Scenario:
         raise ValueError(f"{scenario.name} has both steps and parts")
     if scenario.measure not in MEASURES:
         raise ValueError(f"measure is one of {', '.join(MEASURES)}, not {scenario.measure!r}")
+    for name in ("tuned", "keeps_leaders"):
+        if not isinstance(raw.get(name, True), bool):
+            raise ValueError(f"{name} is true or false, not {raw[name]!r}")
+    for name in ("repeated_within_s", "repair_pauses_s_max"):
+        if not isinstance(raw.get(name, 0), int | float):
+            raise ValueError(f"{name} is a number of seconds, not {raw[name]!r}")
     return scenario
 
 
@@ -227,6 +258,8 @@ def _step(raw: dict[str, Any]) -> Step:
         raise ValueError(
             f"links are {', '.join(LINK_KINDS)} and direction {', '.join(DIRECTIONS)}, not {raw}"
         )
+    if raw.get("links") == "broker-port" and "direction" in raw:
+        raise ValueError("the links broker-port have no direction: leave it out")
     return Step(after_s, do, raw)
 
 
@@ -258,7 +291,7 @@ def random_rounds(
             Step(round(step.after_s * rng.uniform(0.5, 1.5), 2), step.do, step.arguments)
             for step in scenario.steps
         ]
-        limit_s = scenario.writes_resume_within_s
+        limit_s = scenario.repeated_limit_s
         if rng.random() < SLOW_ROUNDS_SHARE:
             slowness = {"delay_ms": rng.randint(5, 60), "jitter_ms": rng.randint(0, 40)}
             steps.insert(0, Step(0.0, "slow", slowness))

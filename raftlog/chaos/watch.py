@@ -62,6 +62,12 @@ class TopicView:
         )
         return bool(self.partitions) and whole and self.other_in_sync
 
+    def has_failed_over_since(self, before: TopicView) -> bool:
+        """True if a partition or the quorum has had an election since an earlier view."""
+        pairs = zip(self.partitions, before.partitions, strict=False)
+        has_new_leader = any(new.leader_epoch > old.leader_epoch for new, old in pairs)
+        return has_new_leader or self.quorum_epoch > before.quorum_epoch >= 0
+
     def leads(self, node_id: int) -> int:
         """Return the number of partitions that a node leads."""
         return sum(partition.leader == node_id for partition in self.partitions)

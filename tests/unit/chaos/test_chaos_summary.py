@@ -48,7 +48,7 @@ def test_a_failover_is_reported_as_in_the_readme(
 
     ((_, console),) = blocks(split_readme()[1])
     _, (*story, verdict) = steps(console)[-1]
-    assert capsys.readouterr().out.splitlines()[2:] == [
+    assert capsys.readouterr().out.splitlines()[3:] == [
         *story,
         f"the report is in {report}",
         verdict,
