@@ -205,7 +205,11 @@ class Brokers:
     def _kept_client(self, node_id: int | None) -> WireClient:
         self._leave_to_parent()
         if client := self._clients.get(node_id):
-            if client.is_usable():
+            # The search for a silent server's successor must not wait for that server again.
+            is_suspect = node_id is None and self.session.known.was_silent(
+                client.server, since_s=client.opened_s
+            )
+            if client.is_usable() and not is_suspect:
                 return client
             client.close()
             if self._clients.get(node_id) is client:
@@ -229,11 +233,7 @@ class Brokers:
                 raise
 
     def _note_failure(self, server: Address, error: Unreachable) -> None:
-        is_silent = isinstance(error, NoAnswer)
-        self.session.known.note_failure(server, is_silent=is_silent)
-        # The next request looks for the server's successor. It must not wait for the same server.
-        if is_silent and (kept := self._clients.get(None)) and kept.server == server:
-            kept.abandon()
+        self.session.known.note_failure(server, is_silent=isinstance(error, NoAnswer))
 
     @contextmanager
     def _idle_connection(self, node_id: int | None) -> Iterator[WireClient]:
@@ -303,7 +303,7 @@ class Brokers:
                 if knows_others:  # None of them is better.
                     return stale
                 knows_others = True
-                client.abandon()
+                client.close()
 
     def _current_metadata(self, client: WireClient, request: Mapping[str, Any]) -> Fields | None:
         """Return None if the broker closes the connection instead of confirming its answer."""

@@ -39,6 +39,10 @@ class KnownBrokers:
         self.addresses: list[Address] = []
         self._failures: dict[Address, _Failure] = {}
 
+    def __reduce__(self) -> tuple[type[KnownBrokers], tuple[()]]:
+        """Another process starts without knowledge. Its clock may be another one."""
+        return KnownBrokers, ()
+
     def learn(self, metadata: Fields) -> None:
         self.cluster_id = getattr(metadata, "cluster_id", None)
         # Without a cluster id, a client could not tell whether an address has changed its owner.
@@ -47,6 +51,10 @@ class KnownBrokers:
     def note_failure(self, server: Address, *, is_silent: bool) -> None:
         """`is_silent` means a timeout, as opposed to a refused or closed connection."""
         self._failures[server] = _Failure(is_silent, monotonic_s())
+
+    def was_silent(self, server: Address, *, since_s: float) -> bool:
+        failure = self._recent_failure(server)
+        return failure.is_silent and failure.at_s > since_s
 
     def best_first(self, servers: Iterable[Address]) -> list[Address]:
         """Return each server once, with those that have failed lately at the end."""

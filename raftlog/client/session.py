@@ -65,6 +65,10 @@ class Session:
     config_argument: str = field(default=CONFIG_OPTION, kw_only=True)
     # The profile that has named `config`. It may name another file later.
     config_profile: str | None = field(default=None, kw_only=True, compare=False)
+    # Copies of a session share it.
+    known: KnownBrokers = field(
+        default_factory=KnownBrokers, kw_only=True, compare=False, repr=False
+    )
 
     def status(self) -> Status:
         """Return the status line that says what the caller is waiting for.
@@ -140,10 +144,6 @@ class Session:
     def addresses(self) -> list[Address]:
         """The hosts and ports of `servers`."""
         return [(server.host, server.port) for server in self.servers]
-
-    @cached_property
-    def known(self) -> KnownBrokers:
-        return KnownBrokers()
 
     def reach(self) -> Address:
         """Return the first bootstrap server that accepts a connection. See `connect`."""

@@ -114,6 +114,7 @@ class WireClient:
         self.server = host, port
         self.address = f"{host}:{port}"
         self.timeout_s = timeout_s
+        self.opened_s = monotonic_s()
         self._has_vanished = has_vanished
         # True after a failed or interrupted request, whose response may still arrive.
         self._is_broken = False
@@ -195,10 +196,6 @@ class WireClient:
 
     def close(self) -> None:
         self._socket.close()
-
-    def abandon(self) -> None:
-        """Make the connection unusable, unless another thread's request is still answered."""
-        self._is_broken = True
 
     @contextlib.contextmanager
     def _turn(self) -> Iterator[None]:

@@ -431,14 +431,14 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
 # The rows of a stage run in parallel. A part may use earlier stages, and earlier parts of its row.
 STAGES: Final = (
     (
-        ("partitions", "topic_settings"),
+        ("partitions", "topic_settings", "set_aside"),
         ("broker_settings", "health"),
         ("groups",),
     ),
     (
-        ("clock_reports", "future_records", "directories", "schema_acls"),
-        ("archives", "failed_stores", "scrubs", "set_aside"),
-        ("jobs", "queues", "readings", "beyond_end"),
+        ("clock_reports", "future_records", "directories", "scrubs", "schema_acls"),
+        ("archives", "failed_stores", "queues"),
+        ("jobs", "readings", "beyond_end"),
     ),
     (
         ("transactions",),

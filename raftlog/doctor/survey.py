@@ -17,7 +17,7 @@ from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.client.brokers import leaders_or_errors
 from raftlog.client.connecting import cluster_id_at
 from raftlog.client.errors import ClientError, Refused, Unreachable
-from raftlog.client.known_brokers import Address
+from raftlog.client.known_brokers import Address, KnownBrokers
 from raftlog.client.lookups import addresses_in
 from raftlog.client.parallel import both, in_parallel
 from raftlog.client.session import Session, parse_servers
@@ -96,7 +96,9 @@ class Survey:
             self._use(client.server)
 
     def _use(self, server: Address) -> None:
-        self.session = replace(self.session, bootstrap_servers=str(Server(*server)))
+        self.session = replace(
+            self.session, bootstrap_servers=str(Server(*server)), known=KnownBrokers()
+        )
 
     def _fenced_brokers(self) -> list[Broker]:
         """Some clusters do not list the brokers that are down. Then the result is empty."""

@@ -20,7 +20,7 @@ from tests.seeds import sized
 RUN_TIMEOUT_S = 600.0
 SEED = 1
 RATE = 120  # Writes per second. The disk errors need so many to fill segments.
-LOWER_RATES = {"one-node": 40, "growth": 40, "kill-everything": 40}
+LOWER_RATES = {"one-node": 40, "default-settings": 40, "growth": 40, "kill-everything": 40}
 
 # One round of a few seconds each; the scenarios that come with raftlog wait longer between their
 # steps.
@@ -40,6 +40,13 @@ SCENARIOS = {
         name = "pause-leader"
         title = "the leader of most partitions is paused"
         steps = [{ after_s = 1, do = "pause", nodes = "leader" }, { after_s = 5, do = "resume" }]
+    """,
+    "default-settings": """
+        tuned = false
+        steps = [
+            { after_s = 1, do = "cut", nodes = "follower", to = "other" },
+            { after_s = 5, do = "heal" },
+        ]
     """,
     "disk-errors": '[settings]\n"log.segment.bytes" = 4096\n'
     '"replica.high.watermark.checkpoint.interval.ms" = 1000\n'
@@ -120,6 +127,8 @@ def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
     ), "\n".join([complaints, *map(str, lines)])
     assert verdict["sends_acknowledged"] > 200
     assert [one["scenario"] for one in verdict["resumptions"]] == PARTS.get(name, [name])
+    assert (verdict["tuned"] == []) == (name == "default-settings")
+    assert ("longest pause of a client" in str(lines)) == (name == "default-settings")
     assert ("records_from_followers" in verdict) == (name == COPYING)
     assert (" repaired, 0 still damaged" in complaints + str(lines)) == (name == "disk-errors")
     assert verdict.get("records_from_followers", 1) > 0

@@ -77,8 +77,12 @@ class Leaders:
         self.missing: set[str] = set()  # The topics that the last metadata did not have.
         self._servers = session.addresses
         self._shared = session.known
-        connected = broker_threads.addresses or [session.reach()]
-        self._known = deque(self._shared.best_first([*connected, *self._servers]))
+        servers = session.known.best_first(
+            [*broker_threads.addresses, *self._servers, *session.known.addresses]
+        )
+        if not broker_threads.addresses and servers[0] in self._servers:
+            servers.insert(0, session.reach())
+        self._known = deque(dict.fromkeys(servers))
         self._broker_threads = broker_threads
         self._topics = topics
         self._on_outage = on_outage

@@ -120,6 +120,8 @@ class TestScenarios:
             (HEAD + '[[steps]]\ndo = "cut"\nnodes = "leader"\ndirection = "up"\n', "direction"),
             (HEAD + 'measure = "luck"\n' + STEP, "measure"),
             (HEAD + 'colour = "red"\n' + STEP, "colour"),
+            (HEAD + 'tuned = "no"\n' + STEP, "tuned is true or false"),
+            (HEAD + 'repeated_within_s = "9"\n' + STEP, "is a number of seconds"),
             ("title = ", "Invalid value"),
         ],
     )

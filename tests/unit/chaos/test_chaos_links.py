@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftlog.chaos.links import CONTROLLER, HOST, REPLICATION, Links, Slowness
+from raftlog.chaos.links import BROKER_PORT, CONTROLLER, HOST, REPLICATION, Links, Slowness
 from raftlog.local.ports import free_ports
 
 QUIET_S = 0.3
@@ -167,6 +167,20 @@ def test_the_client_id_of_the_first_request_tells_the_source(net: Net) -> None:
         assert is_quiet(one)
         with net.dial(net.controller, b"x") as other_kind:
             assert receive(other_kind, 1) == b"x"
+
+
+def test_a_closed_port_stops_only_the_connections_to_it(net: Net) -> None:
+    request = frame("broker-1-fetcher")
+    net.links.cut([(2, 1)], kinds=[BROKER_PORT])
+    with net.dial(net.replication, request) as connection:
+        assert receive(connection, len(request)) == request
+        net.links.cut([(1, 2)], kinds=[BROKER_PORT])
+        connection.sendall(b"x")
+        assert is_quiet(connection)
+        with net.dial(net.controller, b"y") as other_port:
+            assert receive(other_port, 1) == b"y"
+        net.links.heal()
+        assert receive(connection, 1) == b"x"
 
 
 def test_slow_links_delay_data_and_keep_its_order(net: Net) -> None:

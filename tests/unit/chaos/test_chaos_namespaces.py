@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftlog.chaos.links import CONTROLLER, REPLICATION, Slowness
+from raftlog.chaos.links import BROKER_PORT, CONTROLLER, REPLICATION, Slowness
 from raftlog.chaos.namespaces import CLIENTS, CLIENTS_NODE, Namespaces, address_of
 from raftlog.client.errors import ClientError
 from raftlog.system.namespaces import what_is_missing
@@ -57,7 +57,7 @@ def net() -> Iterator[Namespaces]:
     if (missing := what_is_missing()) is not None:
         pytest.skip(missing)
     try:
-        net = Namespaces([1, 2], controller_port=CONTROLLER_PORT, seed=1)
+        net = Namespaces([1, 2], controller_port=CONTROLLER_PORT, broker_port=OTHER_PORT, seed=1)
     except ClientError as error:
         pytest.skip(str(error))
     started: list[subprocess.Popen[str]] = []
@@ -122,6 +122,19 @@ def test_controller_links_can_be_cut_alone(net: Namespaces) -> None:
     net.heal()
     assert hears(controller, within_s=ARRIVES_S)
     for talk in (controller, other):
+        talk.kill()
+        talk.communicate()
+
+
+def test_a_node_with_a_closed_port_still_reaches_the_others(net: Namespaces) -> None:
+    inward = run_inside(net, 1, TALK, address_of(2), str(OTHER_PORT))
+    outward = run_inside(net, 2, TALK, address_of(1), str(OTHER_PORT))
+    net.cut([(1, 2)], kinds=[BROKER_PORT])
+    say(inward)
+    say(outward)
+    assert hears(outward, within_s=ARRIVES_S)
+    assert not hears(inward, within_s=QUIET_S)
+    for talk in (inward, outward):
         talk.kill()
         talk.communicate()
 

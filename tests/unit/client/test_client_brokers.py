@@ -14,6 +14,7 @@ import pytest
 from raftlog.admin.queries.configs import Change, Resource, alter_configs
 from raftlog.admin.queries.offsets import LATEST, MAX_TIMESTAMP, OffsetAt, list_offsets
 from raftlog.admin.queries.topics import describe_topics
+from raftlog.client import wire
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.session import Session
@@ -324,3 +325,62 @@ def test_a_request_is_repeated_after_a_temporary_error() -> None:
             return answer
 
         assert brokers.retry(ask) == "done"
+
+
+def cut_off_broker(nodes: Sequence[FakeBroker]) -> Answer:
+    """It still claims partition 0, and closes a connection at its second Metadata request."""
+    connection = threading.local()
+
+    def answer(key: int, _request: Any) -> Mapping[str, Any] | None:
+        if key != METADATA:
+            return {"topics": [{"name": "t", "error_code": Code.UNKNOWN_TOPIC_OR_PARTITION}]}
+        if hasattr(connection, "was_answered"):
+            return None
+        connection.was_answered = True
+        return metadata_of(nodes, {0: 1}) | {"cluster_id": "c"}
+
+    return answer
+
+
+@pytest.mark.parametrize("first_request", [METADATA, DESCRIBE_TOPIC_PARTITIONS])
+def test_a_bootstrap_server_that_is_cut_off_is_not_believed(first_request: int) -> None:
+    nodes: list[FakeBroker] = []
+
+    def healthy(key: int, _request: Any) -> Mapping[str, Any]:
+        metadata = metadata_of(nodes, {0: 2}) | {"cluster_id": "c"}
+        return metadata if key == METADATA else {"topics": metadata["topics"]}
+
+    with played(cut_off_broker(nodes), healthy, nodes=nodes) as brokers:
+        if first_request == DESCRIBE_TOPIC_PARTITIONS:
+            assert isinstance(describe_topics(brokers, ["t"])["t"], Fields)
+        assert brokers.leaders() == {FIRST: 2}
+
+
+def test_a_broker_that_is_cut_off_is_used_if_no_other_answers() -> None:
+    nodes: list[FakeBroker] = []
+    with played(cut_off_broker(nodes), lambda _key, _request: None, nodes=nodes) as brokers:
+        for _ in range(3):
+            assert brokers.metadata().cluster_id == "c"
+
+
+def test_a_slow_broker_is_awaited_while_the_cluster_lists_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    nodes: list[FakeBroker] = []
+    questions = threading.Semaphore(0)
+
+    def witness(_key: int, _request: Any) -> Mapping[str, Any]:
+        questions.release()
+        return metadata_of(nodes, {0: 1}) | {"cluster_id": "c"}
+
+    def slow(key: int, request: Any) -> Mapping[str, Any]:
+        if key == METADATA:
+            return metadata_of(nodes, {0: 1}) | {"cluster_id": "c"}
+        for _ in range(3):
+            questions.acquire()
+        return offsets_of(request)
+
+    monkeypatch.setattr(wire, "SILENCE_S", 0.05)
+    with played(slow, witness, nodes=nodes, timeout_s=120) as brokers:
+        assert list_offsets(brokers, {FIRST: LATEST}) == {FIRST: OffsetAt(10, 5)}
+    assert nodes[0].asked.count(LIST_OFFSETS) == 1

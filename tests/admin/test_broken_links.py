@@ -1,0 +1,92 @@
+"""The tools with a node that is cut off from the others, or has vanished."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+
+from raftlog import Admin
+from raftlog.admin.queries.groups import commits_of
+from raftlog.client.brokers import Brokers
+from raftlog.client.session import Session
+from raftlog.doctor.facts import Facts
+from raftlog.doctor.survey import NO_CONTROLLER, Survey
+from raftlog.ids import TopicPartition
+from raftlog.testing import Cluster
+from tests.in_process import outcome_of
+from tests.waiting import WAIT_S, catch_up, eventually
+
+ENDLESS_S = 100_000  # A client that waits for this timeout fails the test.
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    """Node N leads partition N - 1 of the topic t."""
+    with Cluster(3, {"offsets.topic.num.partitions": 1}) as cluster:
+        with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+            admin.create_topic("t", assignment=[[1, 2, 3], [2, 3, 1], [3, 1, 2]])
+        catch_up(cluster)
+        yield cluster
+
+
+def address_of(cluster: Cluster, node: int) -> str:
+    return cluster.bootstrap_servers.split(",")[node - 1]
+
+
+def doctor_at(address: str, *, until: str) -> str:
+    """Return the first output that has this text."""
+
+    def ask() -> str | None:
+        status, output, _ = outcome_of("-b", address, "--timeout", "2", "doctor")
+        return output if status and until in output else None
+
+    return eventually(ask, f"doctor says {until!r}") or ""
+
+
+def test_doctor_names_a_cut_off_node_whichever_node_it_asks(cluster: Cluster) -> None:
+    other = cluster.active_controller()
+    node = other % 3 + 1
+    with cluster.cut_off(node):
+        eventually(lambda: cluster.leader_of("t", node - 1) != node, "a new leader")
+        for asked in (node, other):
+            output = doctor_at(address_of(cluster, asked), until=f"node {node} runs, but its link")
+            for untrue in ("quorum recover", "no active controller", "is down"):
+                assert untrue not in output
+
+
+def test_doctor_offers_no_recovery_if_it_cannot_ask_the_majority(cluster: Cluster) -> None:
+    with cluster.pause(2, 3):
+        output = doctor_at(address_of(cluster, 1), until="no active controller")
+    assert "nodes 2 and 3 can't be asked" in output
+    assert "quorum recover" not in output
+
+
+def test_doctor_asks_the_controllers_if_no_broker_reaches_them(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Survey, "_view_of", lambda *_: NO_CONTROLLER)
+    session = Session(cluster.bootstrap_servers, timeout_s=WAIT_S)
+
+    def finds_quorum() -> bool:
+        facts = Facts()
+        with closing(Survey(session, facts, connections=1)) as survey:
+            survey.find_brokers(with_fenced=True)
+            survey.find_quorum()
+        return facts.quorum is not None and facts.quorum.leader > 0 and facts.cut_off == {1, 2, 3}
+
+    eventually(finds_quorum)
+
+
+def test_a_client_leaves_a_vanished_coordinator_that_is_its_only_address(cluster: Cluster) -> None:
+    with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        admin.alter_offsets("g", offsets={("t", 0): 0})
+    node = cluster.leader_of("__consumer_offsets")
+    session = Session(address_of(cluster, node), timeout_s=ENDLESS_S)
+    with Brokers(session) as brokers, Brokers(session) as later:
+        commits = commits_of(brokers, "g")
+        assert list(commits) == [TopicPartition("t", 0)]
+        with cluster.pause(node):
+            assert commits_of(brokers, "g") == commits
+            assert commits_of(later, "g") == commits

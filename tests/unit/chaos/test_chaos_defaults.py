@@ -1,0 +1,84 @@
+"""Runs with default settings: which scenarios have them, their limits, and their reports."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from raftlog.chaos import report
+from raftlog.chaos.checking.histories import Verdict
+from raftlog.chaos.client_base import Spec
+from raftlog.chaos.history import ClientPauses
+from raftlog.chaos.librdkafka_clients import client_settings
+from raftlog.chaos.options import make_options
+from raftlog.chaos.run import Outcome
+from raftlog.chaos.scenario import load
+from raftlog.chaos.timeline import NS_PER_S, Timeline
+from raftlog.chaos.watch import PartitionView, TopicView
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "link-to-controller",
+        "partition-leader",
+        "link-between-brokers",
+        "firewall",
+        "returning-follower",
+    ],
+)
+def test_a_broken_link_may_cost_six_seconds_with_default_settings(name: str) -> None:
+    options = make_options(name)
+    assert (options.node_settings, options.tuned) == ({}, [])
+    scenario = load(name)
+    assert (scenario.measure, scenario.writes_resume_within_s, scenario.repeated_limit_s) == (
+        "fault",
+        6,
+        10,
+    )
+
+
+def test_a_client_with_default_settings_sets_no_timeout() -> None:
+    settings = client_settings(Spec("poller", "librdkafka", "p", is_tuned=False))
+    assert set(settings) == {"bootstrap.servers", "client.id", "error_cb", "logger"}
+
+
+def test_a_released_file_stays_tuned_and_its_report_says_so(tmp_path: Path) -> None:
+    path = tmp_path / "mine.toml"
+    path.write_text(
+        'title = "t"\nabout = "a"\nwrites_resume_within_s = 12\n'
+        'steps = [{ do = "cut", nodes = "leader" }]\n[settings]\n"log.segment.bytes" = 4096\n'
+    )
+    tuned = tuple(make_options(str(path)).tuned)
+    outcome = Outcome(Verdict((), 1, 1, 1), Timeline(), [], (), path, 0, tuned=tuned)
+    page = report.page(outcome, title="t", seed=1)
+    assert "replica.lag.time.max.ms=4000" in page
+    assert "log.segment.bytes=4096" in page
+    assert "topic.metadata.refresh.interval.ms=400" in page
+
+
+def test_a_quick_client_does_not_hide_a_stuck_one() -> None:
+    pauses = ClientPauses()
+
+    def record(process: str, at_s: int, **operation: str) -> None:
+        pauses.take({"id": 1, "type": "invoke", "process": process, **operation})
+        pauses.take({"id": 1, "type": "ok", "time_ns": at_s * NS_PER_S, "records": [["t-0", 0, 0]]})
+
+    for second in range(10):
+        record("rd-plain.1/1", second, f="send", partition="t-0")
+        # The partition moves to another member of the group.
+        record("rd-member-1.2" if second < 2 else "rd-member-2.3", second, f="poll")
+    record("rd-idempotent.4/1", 3, f="send", partition="t-0")
+    assert pauses.longest(since_ns=0, end_ns=10 * NS_PER_S) == (7, "rd-idempotent on t-0")
+
+
+def test_only_an_election_counts_as_a_failover() -> None:
+    def view(quorum_epoch: int, leader_epoch: int, isr: tuple[int, ...] = (1, 2)) -> TopicView:
+        return TopicView(
+            quorum_epoch=quorum_epoch, partitions=(PartitionView(1, leader_epoch, isr, 2),)
+        )
+
+    assert not view(1, 0, isr=(1,)).has_failed_over_since(view(1, 0))
+    assert view(1, 1).has_failed_over_since(view(1, 0))
+    assert view(2, 0).has_failed_over_since(view(1, 0))
