@@ -80,7 +80,7 @@ def login(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
         "listener.security.protocol.map": "PLAINTEXT:SASL_SSL,CONTROLLER:PLAINTEXT",
         "ssl.keystore.location": directory / "node.pem",
         "ssl.truststore.location": directory / "ca.pem",
-        "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256",
+        "sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-512",
         "sasl.mechanism.inter.broker.protocol": "PLAIN",
         "sasl.jaas.config": 'Module required username="u" password="secret" user_u="secret";',
     }
@@ -98,7 +98,7 @@ def login(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
             admin.create_topic("t", assignment=[[1, 2, 3], [2, 3, 1], [3, 1, 2]])
             catch_up(cluster)
             admin.alter_offsets("g", offsets={("t", number): 0 for number in range(3)})
-        client["sasl.mechanism"] = "SCRAM-SHA-256"
+        client["sasl.mechanism"] = "SCRAM-SHA-512"
         config = directory / "client.properties"
         config.write_text("".join(f"{name}={value}\n" for name, value in client.items()))
         options = ["-b", servers, "--client-config", str(config), "--timeout", f"{WAIT_S:g}"]

@@ -85,11 +85,11 @@ def check_files(facts: Facts) -> Iterator[Finding]:
 CHECKS: Final[dict[str, Check]] = {
     "certificates": Check(check_certificates, ()),
     "brokers": Check(nodes.check_brokers, ("brokers", "partitions")),
-    "cut-off": Check(links.check_cut_off, ("brokers", "quorum")),
     "listeners": Check(nodes.check_listeners, ("brokers",)),
     "voters": Check(nodes.check_voters, ("quorum",)),
     "log-dirs": Check(disks.check_directories, ("directories",)),
     "hung-disks": Check(health.check_hung_disks, ("health",)),
+    "cut-off": Check(links.check_cut_off, ("brokers", "quorum")),
     "unreachable-leaders": Check(links.check_unreachable_leaders, ("health", "partitions")),
     "missing-logs": Check(leaderless.check_missing_logs, ("brokers", "partitions", "directories")),
     "leaderless": Check(leaderless.check_leaderless, ("brokers", "partitions")),
