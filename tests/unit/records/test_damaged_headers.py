@@ -10,6 +10,7 @@ from uuid import UUID
 import pytest
 
 from raftlog.client.errors import ClientError
+from raftlog.client.known_brokers import KnownBrokers
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch, parse_header
@@ -20,7 +21,7 @@ from raftlog.records.reading.reader import Events, Reader, Selection
 
 KEY = TopicPartition("t", 0)
 OTHER = TopicPartition("t", 1)
-SESSION: Any = Fields(servers=[], reach=lambda: ("host", 9))
+SESSION: Any = Fields(addresses=[("host", 9)], known=KnownBrokers(), reach=lambda: ("host", 9))
 BROKER = r"broker 7 \(host:9\)"
 BATCH_COUNT = 8
 SECONDS_MAX = 1000
@@ -65,7 +66,8 @@ class Broker:
         self._requests: list[Request] = []
         self.send = self._requests.append
         self.now_s = 0.0
-        monkeypatch.setattr(fetcher, "BrokerThreads", lambda _session: self)
+        self.addresses = ()
+        monkeypatch.setattr(fetcher, "BrokerThreads", lambda *_: self)
         for module in (fetcher, leaders, reader):
             monkeypatch.setattr(module, "monotonic_s", lambda: self.now_s)
 

@@ -9,6 +9,7 @@ from uuid import UUID
 import pytest
 
 from raftlog.client.errors import ClientError, Refused
+from raftlog.client.known_brokers import KnownBrokers
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_UUID, TopicPartition
@@ -20,7 +21,7 @@ from raftlog.records.fetching.fetcher import Fetcher, Lost, Recreated, Suspected
 KEY = TopicPartition("t", 0)
 OLD = UUID(int=1)
 NEW = UUID(int=2)
-SESSION: Any = Fields(servers=[], reach=lambda: ("broker", 1))
+SESSION: Any = Fields(addresses=[("broker", 1)], known=KnownBrokers(), reach=lambda: ("broker", 1))
 
 
 class Script:
@@ -32,7 +33,8 @@ class Script:
         self._open: list[Request] = []
         self._answers: list[tuple[Request, Any]] = []
         self.send = self._open.append
-        monkeypatch.setattr(fetcher, "BrokerThreads", lambda _session: self)
+        self.addresses = ()
+        monkeypatch.setattr(fetcher, "BrokerThreads", lambda *_: self)
         monkeypatch.setattr(leaders, "RETRY_PAUSE_S", 0)
         self.fetcher = Fetcher(SESSION, ["t"], is_committed=False, on_outage=lambda: None)
         self.fetcher.assign({KEY: (offset, epoch)}, {})
