@@ -113,6 +113,12 @@ class Fleet:
         members = (kind for kind in self._kinds if kind.role in ("member", COPIER))
         return {kind.group for kind in members if kind.library == LIBRDKAFKA}
 
+    @property
+    def readers(self) -> set[str]:
+        """The names of the running consumers, as in the history."""
+        roles = ("member", "poller")
+        return {client.address for kind, client in self._running.items() if kind.role in roles}
+
     def start(self) -> None:
         for kind in self._kinds:
             self._running[kind] = self._start(kind)

@@ -143,6 +143,7 @@ class ClientPauses:
     """
 
     def __init__(self) -> None:
+        self.processes: set[str] = set()  # Those that have sent or read a record.
         self._open: dict[int, tuple[str, str | None]] = {}  # The client, and a send's partition.
         self._times_ns: dict[tuple[str, str], list[int]] = defaultdict(list)
 
@@ -154,6 +155,7 @@ class ClientPauses:
             )
             if event["f"] in ("send", "poll") and not client.endswith("copier"):
                 self._open[event["id"]] = client, event.get("partition")
+                self.processes.add(event["process"])
         elif (began := self._open.pop(event["id"], None)) and event["type"] == "ok":
             client, written = began
             for partition in {written} if written else {name for name, *_ in event["records"]}:

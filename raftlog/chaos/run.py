@@ -210,6 +210,14 @@ class ChaosRun:
         )
         if self.cluster is not None:
             self._wait_for_commits(servers, self.fleet.librdkafka_groups)
+        if (pauses := self._pauses) is not None:
+            # Otherwise the first rebalance of a group would count as a pause.
+            fleet = self.fleet
+            self._wait_until(
+                lambda: fleet.readers <= pauses.processes,
+                what="a first read of each consumer",
+                timeout_s=WARM_UP_TIMEOUT_S,
+            )
 
     def _wait_for_commits(self, servers: str, groups: set[str]) -> None:
         def have_committed() -> bool:
