@@ -4,7 +4,7 @@ Each request goes to the broker that can answer it. It is retried while the lead
 or the controller is changing.
 
 A raftlog broker that is cut off from its cluster has stale metadata. It says so by closing a
-connection at the second Metadata request. This client then asks another broker.
+connection that repeats a Metadata request. This client then asks another broker.
 
 The tools use this client because confluent-kafka's AdminClient lacks many requests. It negotiates
 API versions, so it works with any Kafka cluster.
@@ -50,7 +50,7 @@ SEVERAL_COORDINATORS_VERSION: Final = 4
 SERVER_SHARE: Final = 0.8
 # A request waits this long for a connection that another thread uses. Then it opens its own.
 BUSY_S_MAX: Final = 0.5
-# A broker that has answered a second Metadata request counts as up to date for this long.
+# A broker that has answered a repeated Metadata request counts as up to date for this long.
 CONFIRMED_S: Final = 3.0
 
 RETRIABLE_CODES: Final = frozenset(
@@ -308,7 +308,9 @@ class Brokers:
     def _current_metadata(self, client: WireClient, request: Mapping[str, Any]) -> Fields | None:
         """Return None if the broker closes the connection instead of confirming its answer."""
         client.supported_versions()
-        requests = [request] if client is self._confirmed else [request, metadata_request(())]
+        requests = [request]
+        if client is not self._confirmed:
+            requests += [metadata_request(())] * 2
         try:
             return client.pipeline(ApiKey.METADATA, requests)[0]
         except NoAnswer:

@@ -140,7 +140,7 @@ def _describe_cluster(client: WireClient) -> Any:
     """Return a response with the cluster's id and its live brokers.
 
     raftlog's Metadata still lists a broker just after its fencing. Also, a broker that is cut off
-    answers only one such request, which the caller may need.
+    answers each such request only once, and the caller may need it.
     """
     if client.supports(ApiKey.DESCRIBE_CLUSTER):
         return client.request(ApiKey.DESCRIBE_CLUSTER, {})

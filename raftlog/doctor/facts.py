@@ -105,6 +105,7 @@ class Quorum(NamedTuple):
     voters: tuple[Voter, ...]
     # Without a leader: the nodes that could not be asked, if they are enough for a quorum.
     unheard: tuple[int, ...] = ()
+    running: tuple[int, ...] = ()  # The same for the voters whose brokers answer.
 
 
 class Growth(NamedTuple):

@@ -185,6 +185,9 @@ class Survey:
         if newest is not NO_CONTROLLER:
             return newest
 
+        running = sorted(voters.keys() & self._answering())
+        if 2 * len(running) > len(voters):
+            return View(Quorum(-1, (), running=tuple(running)))
         # Without the list of voters, assume that the brokers are the controllers.
         nodes = list(voters or self._nodes)
         unheard = [node for node in nodes if views.get(node) is None and self._is_unheard(node)]

@@ -56,6 +56,17 @@ def test_doctor_names_a_cut_off_node_whichever_node_it_asks(cluster: Cluster) ->
                 assert untrue not in output
 
 
+def test_a_client_does_not_believe_its_only_address_if_that_is_cut_off(cluster: Cluster) -> None:
+    node = cluster.active_controller() % 3 + 1
+
+    def has_new_leader() -> bool:
+        with Admin(address_of(cluster, node), timeout_s=WAIT_S) as admin:
+            return admin.describe_topic("t").partitions[node - 1].leader != node
+
+    with cluster.cut_off(node):
+        eventually(has_new_leader)
+
+
 def test_doctor_offers_no_recovery_if_it_cannot_ask_the_majority(cluster: Cluster) -> None:
     with cluster.pause(2, 3):
         output = doctor_at(address_of(cluster, 1), until="no active controller")

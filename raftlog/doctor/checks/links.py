@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import permutations
 
 from raftlog.grouping import grouped
 from raftlog.text.shell import shell_command
@@ -49,16 +50,22 @@ def check_cut_off(facts: Facts) -> Iterator[Finding]:
 
 
 def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
-    """Report brokers that run, but from which others can't fetch, if that has shrunk an ISR."""
-    links = grouped(
-        (leader, (follower, partition.name))
+    """Report brokers that run, but from which others can't fetch."""
+    affected = grouped(
+        (link, partition.name)
         for partition in facts.partitions or ()
-        for follower, leader in _broken_links(facts, partition)
+        for link in _broken_links(facts, partition)
+    )
+    links = grouped(
+        (leader, follower)
+        for follower, leader in sorted({*affected, *_avoided_links(facts)})
         if facts.cut_off.isdisjoint((follower, leader))  # `check_cut_off` names those.
     )
-    for leader, pairs in sorted(links.items()):
-        followers = sorted({follower for follower, _ in pairs})
-        names = sorted({name for _, name in pairs})
+    for leader, followers in sorted(links.items()):
+        names = sorted({name for node in followers for name in affected.get((node, leader), ())})
+        effect = f"Broker {leader} can't lead the partitions that they share."
+        if names:
+            effect = f"{some(names, 'partition')} {verb(len(names), 'is', 'are')} under-replicated."
         error = (facts.health or {})[followers[0]].unreachable_leaders[leader]
         describe = shell_command(
             "raftlog", "configs", "get", "broker", leader, "advertised.listeners"
@@ -66,8 +73,7 @@ def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             Level.PROBLEM,
             f"{listed(followers, 'broker')} can't fetch from broker {leader}: {error}",
-            f"{some(names, 'partition')} {verb(len(names), 'is', 'are')} under-replicated. "
-            "Check the network and the firewall between them, "
+            f"{effect} Check the network and the firewall between them, "
             f"and the address that broker {leader} advertises to other brokers.",
             (Fix(describe, "shows the address"), start_fix(facts, leader)),
             (*map(str, names), f"broker {leader}"),
@@ -86,9 +92,19 @@ def _broken_links(facts: Facts, partition: Partition) -> Iterator[tuple[int, int
     for node in partition.missing:
         if _cannot_fetch(facts, node, partition.leader):
             yield node, partition.leader
-        # A former leader that has handed over stays out until the others reach it again.
+        # The replica may not have noticed yet what its leader reports.
         elif node in (facts.health or {}) and _cannot_fetch(facts, partition.leader, node):
             yield partition.leader, node
+
+
+def _avoided_links(facts: Facts) -> set[tuple[int, int]]:
+    """Return the broken links that no partition uses, as after a leader has handed over.
+
+    The error of a link in use counts only when an ISR has shrunk: it may be from a restart.
+    """
+    running = facts.live.intersection(facts.health or ())
+    used = {(node, each.leader) for each in facts.partitions or () for node in each.replicas}
+    return {link for link in permutations(running, 2) if _cannot_fetch(facts, *link)} - used
 
 
 def _cannot_fetch(facts: Facts, follower: int, leader: int) -> bool:

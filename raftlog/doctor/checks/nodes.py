@@ -10,8 +10,8 @@ from raftlog.text.addresses import is_loopback
 from raftlog.text.display import counted, duration_text
 from raftlog.text.shell import KAFKA_START, shell_command
 
-from ..facts import Broker, Facts, Voter
-from ..findings import Finding, Fix, Level, listed
+from ..facts import Broker, Facts, Quorum, Voter
+from ..findings import Finding, Fix, Level, listed, verb
 
 # Voters ask the active controller for new records at least twice a second.
 SILENT_MS_MAX: Final = 5_000
@@ -192,34 +192,8 @@ def check_voters(facts: Facts) -> Iterator[Finding]:
     quorum = facts.quorum
     if quorum is None:
         return
-    if quorum.unheard:
-        unheard = listed(quorum.unheard, "node")
-        yield Finding(
-            Level.PROBLEM,
-            f"there is no active controller within reach: {unheard} can't be asked",
-            MAY_WORK_ELSEWHERE,
-            (Fix("raftlog doctor DIR", f"on the machines of {unheard}"),),
-            is_cause=True,
-        )
-        return
     if quorum.leader < 0:
-        fixes = [
-            Fix(
-                start_command(facts, of_machine=bool(facts.machines)),
-                "on the machines of the missing controllers",
-            )
-        ]
-        if facts.is_raftlog:
-            fixes.append(
-                Fix(
-                    shell_command("raftlog", "quorum", "recover", "DIR"),
-                    "instead, if their disks are lost: on one that has its disk",
-                )
-            )
-        meaning = f"No majority of the controllers works together. {WITHOUT_CONTROLLER}"
-        yield Finding(
-            Level.PROBLEM, "there is no active controller", meaning, tuple(fixes), is_cause=True
-        )
+        yield _without_controller(facts, quorum)
         return
     missing = [voter for voter in quorum.voters if is_missing(voter)]
     spare = (len(quorum.voters) - 1) // 2 - len(missing)
@@ -273,6 +247,46 @@ def check_voters(facts: Facts) -> Iterator[Finding]:
                 (Fix("raftlog quorum status", "shows whether it catches up"),),
                 (f"controller {voter.node_id}",),
             )
+
+
+def _without_controller(facts: Facts, quorum: Quorum) -> Finding:
+    """Offer a recovery only if the majority is known not to run."""
+    if quorum.running:
+        count = len(quorum.running)
+        return Finding(
+            Level.PROBLEM,
+            f"there is no active controller, although {listed(quorum.running, 'node')} "
+            f"{verb(count, 'runs', 'run')}",
+            f"Check the links between the controllers, and their disks. {WITHOUT_CONTROLLER}",
+            (Fix("raftlog doctor DIR", "on their machines: shows what each of them misses"),),
+            is_cause=True,
+        )
+    if quorum.unheard:
+        unheard = listed(quorum.unheard, "node")
+        return Finding(
+            Level.PROBLEM,
+            f"there is no active controller within reach: {unheard} can't be asked",
+            MAY_WORK_ELSEWHERE,
+            (Fix("raftlog doctor DIR", f"on the machines of {unheard}"),),
+            is_cause=True,
+        )
+    fixes = [
+        Fix(
+            start_command(facts, of_machine=bool(facts.machines)),
+            "on the machines of the missing controllers",
+        )
+    ]
+    if facts.is_raftlog:
+        fixes.append(
+            Fix(
+                shell_command("raftlog", "quorum", "recover", "DIR"),
+                "instead, if their disks are lost: on one that has its disk",
+            )
+        )
+    meaning = f"No majority of the controllers works together. {WITHOUT_CONTROLLER}"
+    return Finding(
+        Level.PROBLEM, "there is no active controller", meaning, tuple(fixes), is_cause=True
+    )
 
 
 def check_voter_count(facts: Facts) -> Iterator[Finding]:

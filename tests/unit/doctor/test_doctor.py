@@ -961,11 +961,18 @@ def test_followers_that_cannot_reach_their_leader_are_not_blamed() -> None:
         assert "min.insync.replicas" not in fix.command
 
 
-def test_a_leader_that_has_handed_over_is_still_named_as_unreachable() -> None:
+@pytest.mark.parametrize("isr", [(2, 3), (2, 3, 1)], ids=["out-of-sync", "in-sync"])
+def test_a_leader_that_has_handed_over_is_still_named_as_unreachable(isr: tuple[int, ...]) -> None:
     health = {1: HealthReport(), 2: HealthReport(unreachable_leaders={1: "timed out"})}
-    partitions = [partition("orders-0", (2, 3, 1), isr=(2, 3))]
+    partitions = [partition("orders-0", (2, 3, 1), isr=isr)]
     found = examine(changed(health=health, partitions=partitions))
     assert [finding.text for finding in found] == ["broker 2 can't fetch from broker 1: timed out"]
+
+
+def test_controllers_that_run_without_links_need_no_recovery() -> None:
+    (found,) = examine(changed(quorum=Quorum(-1, (), running=(1, 2, 3))))
+    assert found.text == "there is no active controller, although nodes 1, 2 and 3 run"
+    assert [fix.command for fix in found.fixes] == ["raftlog doctor DIR"]
 
 
 def test_the_clock_that_the_others_outvote_is_named() -> None:
