@@ -89,7 +89,7 @@ CHECKS: Final[dict[str, Check]] = {
     "voters": Check(nodes.check_voters, ("quorum",)),
     "log-dirs": Check(disks.check_directories, ("directories",)),
     "hung-disks": Check(health.check_hung_disks, ("health",)),
-    "cut-off": Check(links.check_cut_off, ("brokers", "quorum")),
+    "cut-off": Check(links.check_cut_off, ("brokers",)),
     "unreachable-leaders": Check(links.check_unreachable_leaders, ("health", "partitions")),
     "missing-logs": Check(leaderless.check_missing_logs, ("brokers", "partitions", "directories")),
     "leaderless": Check(leaderless.check_leaderless, ("brokers", "partitions")),

@@ -15,7 +15,8 @@ from .nodes import start_fix
 
 def check_cut_off(facts: Facts) -> Iterator[Finding]:
     """Report brokers that answer this machine, but do not reach the active controller."""
-    assert facts.quorum is not None
+    if facts.quorum is None:
+        return
     controller = facts.quorum.leader
     for node in sorted(facts.cut_off):
         text = (

@@ -1112,7 +1112,6 @@ def test_what_is_unknown_costs_only_its_checks() -> None:
     )
     assert [finding.check for finding in examine(facts)] == ["clocks"]
     assert left_out(facts) == {
-        "cut-off": "not allowed",
         "voters": "not allowed",
         "voter-count": "not allowed",
         "missing-logs": "gone",
