@@ -187,6 +187,13 @@ def stop_kafka_python() -> None:
 
 
 @pytest.fixture(scope="session", autouse=True)
+def no_wait_for_other_writers() -> Iterator[None]:
+    """Let `add_partitions` return at once. The writers in this process need no time to follow."""
+    with mock.patch("raftlog.client.topic_changes.FOLLOWED_S", 0):
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
 def own_configuration(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     """Keep the commands away from the profiles and other files of the user who runs the tests."""
     with mock.patch.dict("os.environ", XDG_CONFIG_HOME=str(tmp_path_factory.mktemp("config"))):

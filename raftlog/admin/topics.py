@@ -12,6 +12,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import AlreadyExists, ClientError, InvalidArgument
 from raftlog.client.parallel import both
 from raftlog.client.program_warnings import warn_program
+from raftlog.client.topic_changes import wait_for_writers
 from raftlog.ids import TopicPartition, format_uuid
 
 from .arguments import (
@@ -240,6 +241,8 @@ class TopicAdmin(Connected):
         partition. If they could overtake records that ordered workers have yet to handle, the call
         first issues a RuntimeWarning. With `validate_only`, you get it before any change.
 
+        It returns 1.5 s after the change, when `produce` in other programs uses the new partitions.
+
         Args:
             topics: One or more names.
             total: The number of partitions that each topic has afterwards.
@@ -264,6 +267,8 @@ class TopicAdmin(Connected):
             assignment=_checked(assignment),
             validate_only=validate_only,
         )
+        if None in outcomes.values() and not validate_only:
+            wait_for_writers()
         return list(successes(outcomes, on_error, subject="topic {}"))
 
     def delete_topic(self, topic: str) -> None:

@@ -16,7 +16,8 @@ Requests
     wire.py             one blocking connection
     parallel.py         asks several brokers at the same time
     deadlines.py        one deadline for all the waits of a call
-    topic_changes.py    when this process last changed a topic
+    locks.py            a wait for a lock that Ctrl-C can't leave locked
+    topic_changes.py    how soon writers learn that a topic has changed
     kafka_releases.py   which release of Kafka a request needs, for errors
     async_brokers.py    the client for programs with an event loop
     lookups.py          the requests and responses that both clients use

@@ -246,6 +246,10 @@ class Brokers:
             finally:
                 lock.release()
         else:
+            kept = self._clients.get(node_id)
+            if kept is None or not kept.is_busy:
+                # Ctrl-C may have kept a thread from releasing the lock. The connection has its own.
+                self._locks.pop(node_id, None)
             with self._connect(node_id) as client:
                 yield client
 

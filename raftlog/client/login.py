@@ -7,7 +7,8 @@ names of a setting are given, Kafka's name wins.
 from __future__ import annotations
 
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,7 +18,7 @@ from raftlog.errors import ConfigError
 from raftlog.network.peer_login import Login
 from raftlog.network.security.certificates import TlsContext, tls_context
 from raftlog.network.security.keystores import read_stores
-from raftlog.network.security.sasl_client import Ask, LoginFailed, SaslClient
+from raftlog.network.security.sasl_client import LoginFailed, SaslClient
 from raftlog.network.security.tls import tls_problem
 from raftlog.text.jaas import jaas_problem, parse_jaas
 
@@ -74,12 +75,23 @@ class ClientLogin:
         sasl = self._sasl
         return sasl.user if isinstance(sasl, SaslClient) and not sasl.is_token else ""
 
-    async def log_in(self, ask: Ask) -> int:
-        """Log in with requests that `ask` sends.
+    def log_in(self, request: Callable[[int, Mapping[str, Any]], Any]) -> int:
+        """Log in with a function that sends a request and waits for its response.
 
         Return the lifetime of the session in ms, or 0. Raises LoginFailed.
         """
-        return 0 if self._sasl is None else await self._sasl.log_in(ask)
+
+        async def call(function: Callable[..., Any], *arguments: object) -> Any:
+            return function(*arguments)
+
+        if self._sasl is None:
+            return 0
+        # The steps never suspend, so they need no event loop. With gevent, only one could run.
+        try:
+            self._sasl.log_in(partial(call, request), call).send(None)
+        except StopIteration as end:
+            return int(end.value)
+        raise AssertionError("a blocking login was suspended")
 
     def for_peers(self) -> Login:
         """Return the same login for a `PeerConnection`."""

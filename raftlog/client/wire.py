@@ -5,16 +5,15 @@ It can send any request, also those that confluent-kafka does not offer, such as
 
 from __future__ import annotations
 
-import contextlib
-import contextvars
 import itertools
 import math
 import socket
 import ssl
 import struct
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from raftlog.codes import ApiKey, Code
 from raftlog.system import sockets
@@ -32,6 +31,7 @@ from .errors import (
     reason_of,
 )
 from .kafka_releases import OLDEST, needed_release
+from .locks import run_locked
 from .session import CONFIG_OPTION
 
 if TYPE_CHECKING:
@@ -44,6 +44,7 @@ ERROR_CODE: Final = slice(4, 6)  # In a response to ApiVersions, after the corre
 # A login is renewed after this share of its lifetime, so that the last request still ends in time.
 RENEWAL_SHARE: Final = 0.7
 RESPONSE_BYTES_MAX: Final = 100 * 1024 * 1024
+READ_BYTES_MIN: Final = 256  # One system call reads a small response together with its length.
 # Kafka reads the next request only after its response is read. So it must fit into the buffers.
 PIPELINED_BYTES_MAX: Final = 32 * 1024
 # After this silence, ask whether the server has vanished. A cluster notices that after 2 s.
@@ -118,6 +119,7 @@ class WireClient:
         self._has_vanished = has_vanished
         # True after a failed or interrupted request, whose response may still arrive.
         self._is_broken = False
+        self._read_ahead = b""
         self._lock = threading.Lock()
         self._correlation_ids = itertools.count(1)
         self._login = login
@@ -147,36 +149,17 @@ class WireClient:
             self._log_in(self._login, host)
 
     def _log_in(self, login: ClientLogin, host: str) -> None:
-        import asyncio
-        from concurrent.futures import ThreadPoolExecutor
-
         from .login import LoginFailed, tls_problem
-
-        async def ask(api_key: int, fields: Mapping[str, Any]) -> Fields:
-            return self.request(api_key, fields)
 
         try:
             if login.context is not None and not isinstance(self._socket, ssl.SSLSocket):
                 self._socket = login.context.wrap_socket(self._socket, server_hostname=host)
-            # `asyncio.run` needs its own thread: the caller's thread may already run an event
-            # loop, as in a notebook.
-            with ThreadPoolExecutor(1) as thread:
-                try:
-                    lifetime_ms = thread.submit(
-                        contextvars.copy_context().run,  # It has the caller's deadline.
-                        lambda: asyncio.run(login.log_in(ask)),
-                    ).result()
-                    self._renewal_s = (
-                        monotonic_s() + RENEWAL_SHARE * lifetime_ms / 1000
-                        if lifetime_ms
-                        else math.inf
-                    )
-                except BaseException:
-                    with contextlib.suppress(OSError):
-                        # After Ctrl-C, the thread must stop waiting.
-                        self._socket.shutdown(socket.SHUT_RDWR)
-                    self.close()
-                    raise
+            try:
+                lifetime_ms = login.log_in(self.request)
+            except BaseException:
+                self.close()
+                raise
+            self._renewal_s = monotonic_s() + RENEWAL_SHARE * (lifetime_ms or math.inf) / 1000
         except ssl.SSLError as error:
             problem = f"{self.address}: the TLS handshake failed: {tls_problem(error)}"
             if isinstance(error, ssl.SSLCertVerificationError):
@@ -197,29 +180,29 @@ class WireClient:
     def close(self) -> None:
         self._socket.close()
 
-    @contextlib.contextmanager
-    def _turn(self) -> Iterator[None]:
-        """Wait until no other thread uses the connection. Raises NoAnswer at the deadline."""
-        if not self._lock.acquire(timeout=limited(threading.TIMEOUT_MAX)):
-            raise NoAnswer(f"{self.address}: no answer to an earlier request")
-        try:
-            yield
-        finally:
-            self._lock.release()
+    def abort(self) -> None:
+        """End another thread's request, and discard what the server has not received of it."""
+        sockets.abort(self._socket.fileno())
+
+    def _in_turn(self, work: Callable[[], T]) -> T:
+        """Run `work` when no other thread uses the connection. Raises NoAnswer at the deadline."""
+        timeout_s = limited(threading.TIMEOUT_MAX)
+        return run_locked(self._lock, work, timeout_s=timeout_s, if_busy=self._miss_turn)
+
+    def _miss_turn(self) -> NoReturn:
+        raise NoAnswer(f"{self.address}: no answer to an earlier request")
 
     def is_usable(self) -> bool:
         """Return False if a request has failed, or if the server has closed the connection."""
-        with self._turn():
-            return self._is_open()
+        return self._in_turn(self._is_open)
 
-    def is_ready(self) -> bool:
-        """Like `is_usable`, but return False instead of waiting for another thread's request."""
-        if not self._lock.acquire(blocking=False):
-            return False
-        try:
-            return self._is_open()
-        finally:
-            self._lock.release()
+    def seems_usable(self) -> bool:
+        """Like `is_usable`, but return True instead of waiting for another thread's request."""
+        return run_locked(self._lock, self._is_open, timeout_s=0, if_busy=lambda: True)
+
+    @property
+    def is_busy(self) -> bool:
+        return self._lock.locked()
 
     def _is_open(self) -> bool:
         if not self._is_broken:
@@ -260,10 +243,16 @@ class WireClient:
         version = self._version_of(api_key, version_min, None)
         frames = [self._encode(api_key, version, fields) for fields in requests]
         if sum(map(len, frames[1:])) <= PIPELINED_BYTES_MAX:
-            answers = self._exchange(*frames)
+            answers = self.exchange(b"".join(frames), len(frames))
         else:
-            answers = [answer for frame in frames for answer in self._exchange(frame)]
+            answers = [answer for frame in frames for answer in self.exchange(frame, 1)]
         return [self._decode(api_key, version, answer) for answer in answers]
+
+    def send(self, api_key: int, fields: Mapping[str, Any], *, version_max: int) -> None:
+        """Do what `request` does for one that has no response: Produce with acks=0."""
+        frame = self._encode(api_key, self._version_of(api_key, 0, version_max), fields)
+        self.is_usable()  # Writing to a connection that the server has closed raises no error.
+        self.exchange(frame, 0)
 
     def _version_of(self, api_key: int, version_min: int, version_max: int | None) -> int:
         from raftlog.protocol.messages import API_VERSIONS, api_name
@@ -314,7 +303,7 @@ class WireClient:
         return self._versions
 
     def _ask(self, api_key: int, version: int, fields: Mapping[str, Any]) -> Fields:
-        (answer,) = self._exchange(self._encode(api_key, version, fields))
+        (answer,) = self.exchange(self._encode(api_key, version, fields), 1)
         # Kafka before 2.4 refuses our ApiVersions, with a response in version 0 (KIP-511).
         is_refused = int.from_bytes(answer[ERROR_CODE]) == Code.UNSUPPORTED_VERSION
         if api_key == ApiKey.API_VERSIONS and version > 0 and is_refused:
@@ -342,33 +331,33 @@ class WireClient:
             raise ClientError(f"{self.address}: {error}") from None
         return decoded
 
-    def _exchange(self, *frames: bytes) -> list[bytes]:
-        with self._turn():
-            if self._is_broken:
-                raise Unreachable(f"{self.address}: connection closed")
-            timeout_s = limited(self.timeout_s)
-            deadline = monotonic_s() + timeout_s
-            # The flag stays set if anything interrupts the exchange, also Ctrl-C. Otherwise the
-            # next request would read the response to this one.
-            self._is_broken = True
-            try:
-                self._write(b"".join(frames), deadline)
-                answers = [self._read_frame(deadline) for _ in frames]
-            except OSError as error:
-                self.close()
-                raise self._unreachable(error, timeout_s) from None
-            self._is_broken = False
-            return answers
+    def exchange(self, frames: bytes, response_count: int) -> list[bytes]:
+        """Send encoded requests with their lengths, and return the responses without theirs."""
+        return self._in_turn(partial(self._exchange, frames, response_count))
+
+    def _exchange(self, frames: bytes, response_count: int) -> list[bytes]:
+        if self._is_broken:
+            raise Unreachable(f"{self.address}: connection closed")
+        timeout_s = limited(self.timeout_s)
+        deadline = monotonic_s() + timeout_s
+        # The flag stays set if anything interrupts the exchange, also Ctrl-C. Otherwise the
+        # next request would read the response to this one.
+        self._is_broken = True
+        try:
+            self._write(frames, deadline)
+            answers = [self._read_frame(deadline) for _ in range(response_count)]
+        except OSError as error:
+            # TCP would keep sending the request, which could then take effect after later ones.
+            sockets.forget_unsent(self._socket)
+            self.close()
+            raise self._unreachable(error, timeout_s) from None
+        self._is_broken = bool(self._read_ahead)
+        return answers
 
     def _write(self, data: bytes, deadline: float) -> None:
         rest = memoryview(data)
-
-        def send(wait_s: float) -> int:
-            self._socket.settimeout(wait_s)
-            return self._socket.send(rest)
-
         while rest:
-            rest = rest[self._wait(send, deadline) :]
+            rest = rest[self._wait(partial(self._call, self._socket.send, rest), deadline) :]
 
     def _read_frame(self, deadline: float) -> bytes:
         (size,) = struct.unpack(">i", self._read(4, deadline))
@@ -377,18 +366,22 @@ class WireClient:
         return self._read(size, deadline)
 
     def _read(self, size: int, deadline: float) -> bytes:
-        def receive(wait_s: float) -> bytes:
-            self._socket.settimeout(wait_s)
-            return self._socket.recv(size)
-
         parts = []  # Joining them once saves a copy, which is 5% of the time of `raftlog.read`.
-        while size:
-            part = self._wait(receive, deadline)
-            if not part:
-                raise ConnectionResetError("connection closed")
+        part = self._read_ahead
+        while len(part) < size:
             parts.append(part)
             size -= len(part)
+            receive = partial(self._call, self._socket.recv, max(size, READ_BYTES_MIN))
+            if not (part := self._wait(receive, deadline)):
+                raise ConnectionResetError("connection closed")
+        parts.append(part[:size])
+        self._read_ahead = part[size:]
         return b"".join(parts)
+
+    def _call(self, method: Callable[[Any], T], argument: object, wait_s: float) -> T:
+        if self._socket.gettimeout() != wait_s:  # Setting it is a system call.
+            self._socket.settimeout(wait_s)
+        return method(argument)
 
     def _wait(self, step: Callable[[float], T], deadline_s: float) -> T:
         """Repeat a socket call until it does not time out. `step` gets its timeout.

@@ -8,6 +8,7 @@ API messages
     frames.py             splits a byte stream into messages
     apis.py               the supported versions of each API
     produce.py            Produce, written by hand for speed
+    lone_produce.py       the same for a client's request with one batch
     fetch.py              Fetch, written by hand for speed
     replica_fetch.py      the Fetch request of a follower
     schemas.py            builds readers and writers from kio's schemas

@@ -46,6 +46,7 @@ DELETE_HORIZON: Final = 0x40
 NO_PRODUCER_ID: Final = -1
 NO_PRODUCER_EPOCH: Final = -1
 NO_SEQUENCE: Final = -1
+EPOCH_MAX: Final = 2**15 - 1  # A producer's epoch is an int16.
 SEQUENCE_END: Final = 2**31  # Sequences are int32. After the last one they begin again at 0.
 
 _HEADER: Final = struct.Struct(">qiibIhiqqqhii")

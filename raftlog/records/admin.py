@@ -44,6 +44,7 @@ from .producing import ProduceOptions, with_original_topic
 from .publishing.lists import PART_RECORDS_MAX, ListSender
 from .publishing.outgoing import Conversion, import_encoders
 from .publishing.publisher import Call, Publisher
+from .publishing.turns import Turn
 from .publishing.waiting import Blocking, InLoop, may_block, run_blocking
 from .reading.iterator import RecordIterator
 from .reading.reader import Events
@@ -206,8 +207,8 @@ class RecordAdmin(Connected):
         result. Cancelling ends a call at once, but the records that are on their way may still be
         written. For files and transactions, run `produce` in a thread.
 
-        Calls that overlap can overtake each other, also in `asyncio.gather`. To keep records in
-        order, put them into one list, or await each call before the next.
+        Calls that one event loop starts in order are stored in that order in each partition, also
+        with `asyncio.gather`. A record whose call has failed is never stored behind a later one.
 
         Args:
             topic: The name of an existing topic.
@@ -231,10 +232,16 @@ class RecordAdmin(Connected):
         options = self._options(
             topic, compression, acks, partitioner, registry, schema, delivery_timeout_s
         )
-        call = Call(self._publisher, options, InLoop(), delivery_timeout_s)
-        if not self._publisher.lookups.answer(import_encoders, -math.inf):
-            await call.look_up(import_encoders, import_encoders, since_s=-math.inf)
-        return await self._produce_shared(call, records)
+        waiter = InLoop()
+        turn = Turn(self._publisher.lines, options.topic, waiter)
+        call = Call(self._publisher, options, waiter, delivery_timeout_s, turn=turn)
+        try:
+            turn.enter()
+            if not self._publisher.lookups.answer(import_encoders, -math.inf):
+                await call.look_up(import_encoders, import_encoders, since_s=-math.inf)
+            return await self._produce_shared(call, records)
+        finally:
+            turn.leave()
 
     def _options(self, *arguments: Any) -> ProduceOptions:
         """Return the result of `_checked_options`. Keeping it saves a tenth of a call's time."""
@@ -284,7 +291,10 @@ class RecordAdmin(Connected):
         registry = options.registry
         if isinstance(records, RecordFile):
             self._publisher.topics.forget_limits(topic)
-        target = limit.run(partial(self._publisher.topics.ask, topic))
+        # A file or a table is checked against the topic as it is now.
+        is_checked = isinstance(records, RecordFile | Placement)
+        find = self._publisher.ask if is_checked else self._publisher.topic_for_librdkafka
+        target = limit.run(partial(find, topic))
         session = target.session
         # The input may take any time before it needs a lookup, so this call has no deadline.
         conversion = Conversion(Call(self._publisher, options, Blocking(), limit_s=None), target)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from weakref import WeakSet
 
 from raftlog.client.deadlines import limited
+from raftlog.client.errors import Unreachable
 from raftlog.system.clocks import monotonic_s
 from raftlog.system.descriptors import after_fork
 
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 # A producer has threads and sockets for each broker, so further calls wait for their turn.
 PRODUCERS_MAX: Final = 4
 TURN_S_MAX: Final = 1.0  # A longer call no longer counts: it may never end, or wait for another.
+DRAIN_S_MAX: Final = 0.1
 IDLE_S_MAX: Final = 300.0  # The next call closes a producer that was not used for this long.
 
 
@@ -89,7 +91,7 @@ class KeptProducers:
         *,
         warn: Callable[[str], None],
     ) -> Iterator[Producer]:
-        """Yield a producer. After an error it is not kept, because it may still hold records."""
+        """Yield a producer. It is not kept after a refusal, which librdkafka may remember."""
         topic = options.topic
         session = target.session
         layout = target.layout
@@ -116,19 +118,35 @@ class KeptProducers:
             has_topic(kept.producer, topic, timeout_s=session.timeout_s)
             kept.layouts[topic] = layout
 
-        yield kept.producer
-
-        if options.transactional_id is None:
-            kept.used_s = monotonic_s()
-            with self._lock:
-                idle.insert(0, kept)
-                del idle[PRODUCERS_MAX:]
+        is_reusable = False
+        try:
+            yield kept.producer
+            is_reusable = True
+        except Unreachable:
+            # With the same producer id, a broker refuses a late batch once it has a newer one.
+            is_reusable = _is_drained(kept.producer)
+            raise
+        finally:
+            if is_reusable and options.transactional_id is None:
+                kept.used_s = monotonic_s()
+                with self._lock:
+                    idle.insert(0, kept)
+                    del idle[PRODUCERS_MAX:]
 
     def leave_to_parent(self) -> None:
         leak(self._idle)
         self._idle = []
         self._turn_ends_s = []
         self._lock = threading.Condition()
+
+
+def _is_drained(producer: Producer) -> bool:
+    from confluent_kafka import KafkaException
+
+    try:
+        return producer.flush(DRAIN_S_MAX) == 0
+    except KafkaException:  # The cluster refuses the producer itself.
+        return False
 
 
 def leak(producers: Sequence[object]) -> None:

@@ -24,7 +24,7 @@ from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.extras import needed_for
 from raftlog.ids import SCHEMAS_TOPIC, TopicPartition
-from raftlog.registry.embedded import EmbeddedRegistry
+from raftlog.registry.embedded import LazyRegistry
 from raftlog.system.clocks import monotonic_s
 
 from .producing import ProduceOptions
@@ -72,11 +72,9 @@ class KeptSchemas:
     """The registries and schemas of one `Admin` in one process."""
 
     def __init__(self) -> None:
-        self._embedded: EmbeddedRegistry | None = None
-        self._embedded_lock = threading.Lock()
+        self._embedded = LazyRegistry()
         self._registries: dict[str, SchemaRegistry] = {}  # By URL.
         self._lookups: dict[str, _Lookup] = {}  # The latest one of each topic.
-        self._lock = threading.Lock()
         self._leaders: Leaders = {}  # Only that of SCHEMAS_LOG.
         self._may_describe = True  # Brokers log each refusal, so one is enough.
 
@@ -87,15 +85,11 @@ class KeptSchemas:
         self._lookups.clear()
         while self._registries:
             self._registries.popitem()[1].close()
-        with self._embedded_lock:
-            if self._embedded is not None:
-                self._embedded.close()
+        self._embedded.close()
 
     def start_embedded(self, session: Session) -> str:
         """Return the URL of the registry `local`. Raises ClientError, RaftlogError."""
-        with self._embedded_lock:
-            self._embedded = self._embedded or EmbeddedRegistry(session)
-            return self._embedded.url
+        return self._embedded.url(session)
 
     def encode(
         self,
@@ -140,14 +134,18 @@ class KeptSchemas:
         return None
 
     def _encoder(self, session: Session, need: _Need, since_s: float) -> Encode:
-        with self._lock:
-            lookup = self._lookups.get(need.topic)
-            if lookup is None or not lookup.serves(need, since_s):
-                if len(self._lookups) > TOPICS_MAX:
-                    self._lookups.clear()
-                lookup = _Lookup(need, monotonic_s(), Future())
-                threading.Thread(target=self._look_up, args=(session, lookup), daemon=True).start()
+        lookup = self._lookups.get(need.topic)
+        if lookup is None or not lookup.serves(need, since_s):
+            if len(self._lookups) > TOPICS_MAX:
+                self._lookups.clear()
+            # Two threads may rarely both get here, which only repeats the lookup.
+            lookup = _Lookup(need, monotonic_s(), Future())
+            try:
                 self._lookups[need.topic] = lookup
+                threading.Thread(target=self._look_up, args=(session, lookup), daemon=True).start()
+            except BaseException:  # After Ctrl-C, the lookup may never run.
+                self._lookups.pop(need.topic, None)
+                raise
         try:
             return lookup.outcome.result(limited(threading.TIMEOUT_MAX))
         except TimeoutError:

@@ -10,11 +10,11 @@ command creates a missing topic.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from raftlog.admin.arguments import one_name, whole_number
 from raftlog.client.errors import InvalidArgument
@@ -22,8 +22,9 @@ from raftlog.client.session import Session
 from raftlog.text.spelling import Spelling, as_option
 
 from .delivery_problems import Refusal
+from .sending.ignored_properties import warn_for_producer
 from .sending.partitioners import choose_partitioner
-from .sending.producers import COMPRESSIONS, open_producer
+from .sending.producers import COMPRESSIONS, settings_for
 from .sending.sender import Sender, TransactionalSender
 from .text.lines import Record
 from .text.rejects import RefusedLines, Rejects
@@ -127,10 +128,17 @@ class ProduceOptions:
         warn: Callable[[str], None],
         lingers: bool = True,
         batch_bytes_max: int,
-        overrides: Mapping[str, object] | None = None,
     ) -> Producer:
         """Return a producer. `warn` gets the client properties that it ignores."""
-        return open_producer(
+        settings = self.settings(session, lingers=lingers, batch_bytes_max=batch_bytes_max)
+        warn_for_producer(session.properties, settings, warn)
+        return session.producer(**settings)
+
+    def settings(
+        self, session: Session, *, lingers: bool = True, batch_bytes_max: int = 0
+    ) -> dict[str, Any]:
+        """Return these options as settings of librdkafka."""
+        return settings_for(
             session,
             acks=str(self.acks),
             compression=self.compression,
@@ -138,9 +146,7 @@ class ProduceOptions:
             transactional_id=self.transactional_id,
             lingers=lingers,
             batch_bytes_max=batch_bytes_max,
-            overrides=overrides,
             partitioner=self.partitioner,
-            warn=warn,
         )
 
     def open_sender(

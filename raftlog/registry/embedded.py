@@ -9,11 +9,14 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.session import Session
 from raftlog.extras import needed_for, require
 from raftlog.text.addresses import servers_text
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
 
 HOST: Final = "127.0.0.1"
 PORT_DEFAULT: Final = 8081  # The usual port of schema registries.
@@ -69,9 +72,39 @@ class EmbeddedRegistry:
         self._thread.join(STOP_S_MAX)
 
 
-# The running registries, by bootstrap servers and client properties file.
-_shared: Final[dict[tuple[str, Path | None], EmbeddedRegistry]] = {}
-_lock: Final = threading.Lock()
+class LazyRegistry:
+    """A registry that its first user starts, while the others wait.
+
+    It has no lock. One that is older than gevent's patch would block all greenlets.
+    """
+
+    def __init__(self) -> None:
+        self._starts: dict[None, Future[EmbeddedRegistry | None]] = {}  # `setdefault` is atomic.
+
+    def url(self, session: Session, *, port: int = 0) -> str:
+        """Raises ClientError, RaftlogError. After a failure, the next user tries again."""
+        from concurrent.futures import Future
+
+        while True:
+            own: Future[EmbeddedRegistry | None] = Future()
+            started = None
+            try:
+                if (start := self._starts.setdefault(None, own)) is own:
+                    started = EmbeddedRegistry(session, port=port)
+            finally:
+                if started is None and self._starts.get(None) is own:
+                    self._starts.clear()
+                own.set_result(started)
+            if registry := start.result():
+                return registry.url
+
+    def close(self) -> None:
+        if (start := self._starts.get(None)) and (registry := start.result()):
+            registry.close()
+
+
+# The registries of this process, by bootstrap servers and client properties file.
+_shared: Final[dict[tuple[str, Path | None], LazyRegistry]] = {}
 
 
 def start_registry(session: Session, *, port: int = 0) -> str:
@@ -81,10 +114,7 @@ def start_registry(session: Session, *, port: int = 0) -> str:
     Raises ClientError, RaftlogError.
     """
     key = session.bootstrap_servers, session.config
-    with _lock:
-        if key not in _shared:
-            _shared[key] = EmbeddedRegistry(session, port=port)
-        return _shared[key].url
+    return _shared.setdefault(key, LazyRegistry()).url(session, port=port)
 
 
 @contextmanager

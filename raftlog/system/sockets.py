@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _socket
 import contextlib
 import errno
 import os
@@ -108,6 +109,22 @@ def forget_unsent(connection: socket.socket) -> None:
     # macOS refuses it if the other end has closed the connection.
     with contextlib.suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)
+
+
+def abort(descriptor: int, *, peer: tuple[str, int] | None = None) -> None:
+    """End the waits of a connection's owner, whose `close` then discards the unsent data.
+
+    This does nothing if the socket is closed, or is not connected to the given `peer`.
+    """
+    with contextlib.suppress(OSError, ValueError):
+        # The base class leaves the state of TLS and of gevent alone.
+        connection: Any = _socket.socket(fileno=descriptor)
+        try:
+            if peer is None or connection.getpeername()[:2] == peer:
+                forget_unsent(connection)
+                connection.shutdown(socket.SHUT_RDWR)
+        finally:
+            connection.detach()
 
 
 def error_text(number: int) -> str:

@@ -21,10 +21,8 @@ from raftlog import Admin, InvalidArgument, NotFound, Record, RecordFile, Refuse
 from raftlog.client.topic_changes import TopicChanges
 from raftlog.records.record import JobRecord
 from raftlog.records.sending.partitioners import librdkafka_partition
-from raftlog.records.sending.topics import Topics
-from raftlog.system.clocks import monotonic_s
 from raftlog.testing import Cluster
-from tests.waiting import WAIT_S, eventually, until
+from tests.waiting import WAIT_S, until
 
 
 @pytest.fixture(scope="module")
@@ -174,12 +172,13 @@ def test_changes_by_other_processes_cause_no_wrong_result(cluster: Cluster, admi
         (Record("v", topic="original", partition=5), 5),
     ],
 )
-def test_records_follow_another_process_at_once(
+def test_records_follow_a_recreated_topic_at_once(
     cluster: Cluster, admin: Admin, record: Record, partition: int
 ) -> None:
     admin.produce("events", [record])
     with mock.patch.object(TopicChanges, "note"):
-        admin.add_partitions("events", total=8)
+        admin.delete_topic("events")
+        cluster.create_topic("events", partitions=8)
         assert admin.produce("events", [record]).end_offsets == {partition: 1}
         admin.delete_topic("events")
         cluster.create_topic("events")
@@ -195,24 +194,6 @@ def test_a_record_for_a_vanished_partition_is_sent_again(cluster: Cluster, admin
         cluster.create_topic("events")
         admin.produce("events", ["new"], partitioner="murmur2", delivery_timeout_s=WAIT_S)
     assert values(cluster) == [b"new"]
-
-
-def test_metadata_is_kept_while_its_connection_is_open(cluster: Cluster, admin: Admin) -> None:
-    admin.produce("events", ["first"])
-    topics = admin._publisher.topics
-    assert topics.kept("events", monotonic_s() + 60) is not None
-    with cluster.kill(1):
-        eventually(lambda: topics.kept("events", monotonic_s() + 120) is None)
-
-
-@pytest.mark.parametrize(("key", "requests"), [(None, 0), ("a", 1)])
-@mock.patch("raftlog.records.publishing.shared_producer.SLOW_S", WAIT_S)
-def test_only_keys_need_a_shared_request(admin: Admin, key: str | None, requests: int) -> None:
-    together([admin.aproduce("events", ["first"])])
-    with mock.patch.object(Topics, "ask", autospec=True, side_effect=Topics.ask) as ask:
-        results = together(admin.aproduce("events", [Record("v", key=key)]) for _ in range(40))
-    assert sum(each.count for each in results) == 40
-    assert ask.call_count == requests
 
 
 def test_a_refusal_beside_a_stuck_partition_holds_no_call(cluster: Cluster, admin: Admin) -> None:
@@ -246,7 +227,6 @@ def test_a_lone_task_leaves_a_slow_answer_to_the_thread(cluster: Cluster, admin:
     assert values(cluster) == [b"first", b"slow"]
 
 
-@mock.patch("raftlog.records.sending.topics.CONNECTION_TRUSTED_S", WAIT_S)
 def test_a_call_without_a_limit_notices_an_outage(cluster: Cluster, admin: Admin) -> None:
     with Admin(cluster.bootstrap_servers, timeout_s=0.5) as hasty:
         hasty.produce("events", ["first"], delivery_timeout_s=WAIT_S)
@@ -256,7 +236,6 @@ def test_a_call_without_a_limit_notices_an_outage(cluster: Cluster, admin: Admin
     assert values(cluster) == [b"first", b"next"]
 
 
-@mock.patch("raftlog.records.sending.topics.CONNECTION_TRUSTED_S", WAIT_S)
 def test_a_timeout_names_the_outage_and_the_counts(cluster: Cluster, admin: Admin) -> None:
     admin.produce("events", ["first"])
     with cluster.kill(1), pytest.raises(Unreachable, match=r"gave up after 2 s: .*; 1 sent"):
@@ -316,7 +295,7 @@ def test_a_signal_handler_can_publish_and_end_a_call(admin: Admin) -> None:
 
 
 def test_a_missing_offset_is_not_invented(admin: Admin) -> None:
-    with mock.patch("raftlog.records.publishing.shared_producer.offset_of", return_value=None):
+    with mock.patch("raftlog.protocol.lone_produce.result_in", return_value=(0, -1)):
         result = admin.produce("events", ["v"])
     assert (result.count, result.end_offsets) == (1, {})
 
@@ -366,15 +345,14 @@ FORK_WITH_GEVENT = """
 from gevent import monkey
 monkey.patch_all()
 import os, signal, sys, time, raftlog
-from raftlog.records.publishing import shared_producer
 admin = raftlog.Admin(sys.argv[1])
 admin.produce("events", ["parent"])
-(inherited,) = shared_producer._running
+inherited = admin._publisher.producer
 if child := os.fork():
     sys.exit(os.waitpid(child, 0)[1] != 0)
 signal.alarm(30)
-shared_producer.IDLE_S_MAX = 0
-while not inherited.is_retired:
+inherited.close()
+while inherited._links:
     time.sleep(0.01)
 admin.produce("events", ["child"])
 """

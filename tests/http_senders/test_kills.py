@@ -18,16 +18,13 @@ from tests.waiting import eventually
 TOPIC: Final = "clicks"
 PARTITIONS: Final = 3
 ANSWERS_TOO_EARLY: Final = """
-import functools
 from raftlog.records.publishing import publisher
 from raftlog_cli.__main__ import main
 
-async def deliver(call, delivery):
-    call.publisher.producers.submit(delivery, call.options)
+async def skip(call, delivery):
+    pass
 
-publisher.Call._deliver = deliver
-# Otherwise a request for metadata would notice the outage.
-publisher.Topics.ask = functools.cache(publisher.Topics.ask)
+publisher.Call._await_answers = skip
 main()
 """
 

@@ -178,18 +178,12 @@ def test_a_request_that_never_fits_is_413(client: Client, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("key_field", [None, "id"])
-def test_requests_share_only_a_recent_layout(cluster: Cluster, key_field: str | None) -> None:
+def test_requests_share_their_metadata(cluster: Cluster, key_field: str | None) -> None:
     client = Client("layout")
     counted = mock.patch.object(Topics, "ask", autospec=True, side_effect=Topics.ask)
     with serving(cluster, client, key_field=key_field), counted as ask:
-        for age_s_max, count in ((WAIT_S, 1), (0, 3)):
-            ask.reset_mock()
-            with (
-                mock.patch("raftlog.records.publishing.publisher.RECENT_S", age_s_max),
-                mock.patch("raftlog.records.publishing.shared_producer.SLOW_S", WAIT_S),
-            ):
-                assert {client.post(b'{"id":1}{"id":2}') for _ in range(3)} == {200}
-            assert ask.call_count == count
+        assert {client.post(b'{"id":1}{"id":2}') for _ in range(3)} == {200}
+        assert ask.call_count == 1
 
 
 def test_heads_are_limited(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -233,7 +227,7 @@ def test_a_hanging_write_and_our_own_exception_are_503(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(in_flight, "ANSWER_S_MAX", 0.1)
-    submit = "raftlog.records.publishing.shared_producer.SharedProducers.submit"
+    submit = "raftlog.records.publishing.shared_producer.SharedProducer.submit"
     for effect in (None, ZeroDivisionError):
         with mock.patch(submit, side_effect=effect):
             assert client.post(b"a") == 503

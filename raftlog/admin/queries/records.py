@@ -20,6 +20,7 @@ from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import (
+    EPOCH_MAX,
     SEQUENCE_END,
     BatchHeader,
     Compression,
@@ -46,6 +47,7 @@ class PartitionClient:
         self._brokers = brokers
         self._leader: int | None = None
         self._producer: Any = None
+        self._epoch = 0
         self._sequence = 0
 
     def offsets(self) -> range:
@@ -107,19 +109,29 @@ class PartitionClient:
         return fetched.data
 
     def write(self, records: Sequence[Record], compression: Compression) -> None:
-        """Write one batch with acks=all, as an idempotent producer."""
-        if self._producer is None:
+        """Write one batch with acks=all, as an idempotent producer.
+
+        After an error the batch may still be stored, but not behind a later one of this client.
+        """
+        if self._producer is None or self._epoch >= EPOCH_MAX:
             self._producer = self._brokers.retry(self._new_producer)
+            self._epoch = self._producer.producer_epoch
         producer = self._producer
         batch = encode_batch(
             records,
             producer_id=producer.producer_id,
-            producer_epoch=producer.producer_epoch,
+            producer_epoch=self._epoch,
             base_sequence=self._sequence,
             compression=compression,
         )
         request = produce_request(self.name, batch, timeout_ms=self._brokers.timeout_ms)
-        self._brokers.retry(lambda: self._produce(request))
+        try:
+            self._brokers.retry(lambda: self._produce(request))
+        except BaseException:
+            # In the same epoch, the next batch could pass for a duplicate of this one.
+            self._epoch += 1
+            self._sequence = 0
+            raise
         self._sequence = (self._sequence + len(records)) % SEQUENCE_END
 
     def write_first_at(self, end_offset: int, records: Sequence[Record]) -> None:

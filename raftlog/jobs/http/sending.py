@@ -15,7 +15,7 @@ from raftlog.text.spelling import as_option
 from .refusals import Refusal
 
 LIMIT_S: Final = 6.25  # A call may end a second late, which is still before its request must.
-# librdkafka and its reports copy the records, and other requests wait for a part.
+# Batches and requests copy the records, and other requests wait for a part.
 PART_RECORDS_MAX: Final = 5000
 PART_BYTES: Final = 2 * 2**20
 
@@ -32,10 +32,10 @@ class Sender:
         }
 
     def follow_login(self) -> None:
-        """Replace the producers after a rotation. They would reconnect with the old password."""
+        """Log in again after a rotation, because the old user may lose its rights."""
         if (login := self._publisher.brokers.session.login) is not self._login:
             self._login = login
-            self._publisher.producers.retire()
+            self._publisher.producer.reconnect()
 
     async def send(
         self, topic: str, records: Sequence[Record], size_bytes: int, places: Places | None
@@ -45,7 +45,7 @@ class Sender:
         Raises Refusal before anything is sent, and ClientError at any time.
         """
         options = self._options[topic]
-        call = Call(self._publisher, options, InLoop(), LIMIT_S, trusts_recent_layout=True)
+        call = Call(self._publisher, options, InLoop(), LIMIT_S)
         may_misfit = True
         # Outside an envelope, all records have the same headers, and all have a key or none has.
         if 1 < len(records) <= PART_RECORDS_MAX and places is None and records[0].key is None:
@@ -56,8 +56,7 @@ class Sender:
         part_length = min(PART_RECORDS_MAX, 1 + len(records) * PART_BYTES // size_bytes)
         for start in range(0, len(records), part_length):
             if start:
-                # With an early deadline, a part would need a producer of its own.
-                call.restart_limit()
+                call.begin_next_part()
                 await call.refresh_topic()
             delivery = await call.send(records[start : start + part_length])
             if delivery.errors:

@@ -18,10 +18,16 @@ ITERATIONS_MAX: Final = 10_000_000  # More would keep this node busy for a minut
 
 # Sends a request, with an API key and its fields, and returns the response.
 Ask: TypeAlias = Callable[[int, Mapping[str, Any]], Awaitable[Fields]]
+# Returns the result of a function that blocks.
+RunBlocking: TypeAlias = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 
 class LoginFailed(Exception):
     """The TLS handshake or the login to another node has failed. The message says why."""
+
+
+async def in_thread(work: Callable[[], Any]) -> Any:
+    return await asyncio.get_running_loop().run_in_executor(None, work)
 
 
 async def choose(ask: Ask, mechanism: str) -> None:
@@ -41,7 +47,7 @@ class SaslClient:
         self.password = password
         self.is_token = is_token
 
-    async def log_in(self, ask: Ask) -> int:
+    async def log_in(self, ask: Ask, run: RunBlocking = in_thread) -> int:
         """Log in. Return the session's lifetime in ms, or 0 for no limit. Raises LoginFailed."""
         await choose(ask, self.mechanism)
         if self.mechanism not in scram.MECHANISMS:
@@ -71,8 +77,7 @@ class SaslClient:
             salt=challenge.salt,
             iterations=challenge.iterations,
         )
-        # This takes some milliseconds, so it runs in a thread.
-        salted = await asyncio.get_running_loop().run_in_executor(None, derive_key)
+        salted = await run(derive_key)  # This takes some milliseconds.
         last, expected = scram.client_final(
             salted, kind, first=first, challenge=message, nonce=challenge.nonce
         )

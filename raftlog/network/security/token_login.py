@@ -7,7 +7,6 @@ Source: RFC 6749 (client credentials), RFC 7628, KIP-768, KIP-1139.
 
 from __future__ import annotations
 
-import asyncio
 import base64
 import http.client
 import json
@@ -20,7 +19,7 @@ from typing import Final, NamedTuple
 
 from raftlog.config.security import OAUTHBEARER, SecuritySettings
 from raftlog.errors import ConfigError, ErrorCode
-from raftlog.network.security.sasl_client import Ask, LoginFailed, choose
+from raftlog.network.security.sasl_client import Ask, LoginFailed, RunBlocking, choose, in_thread
 from raftlog.protocol.apis import ApiKey
 from raftlog.text.passwords import without_passwords
 
@@ -77,9 +76,9 @@ class TokenClient:
         self._token = Token("", 0)
         self._renewed_s = 0.0  # The token is used until then, by the monotonic clock.
 
-    async def log_in(self, ask: Ask) -> int:
+    async def log_in(self, ask: Ask, run: RunBlocking = in_thread) -> int:
         if time.monotonic() >= self._renewed_s:
-            self._token = await asyncio.get_running_loop().run_in_executor(None, self.fetch)
+            self._token = await run(self.fetch)
             self._renewed_s = time.monotonic() + RENEWED_AFTER * (self._token.ends_s - time.time())
         await choose(ask, OAUTHBEARER)
         answer = await ask(

@@ -24,7 +24,7 @@ from .publisher import Call
 if TYPE_CHECKING:
     from raftlog.records.schemas.registry import Encode
 
-# A longer list is sent in parts, so that it holds up neither other calls nor an event loop.
+# A longer list is sent in parts, so that it holds up neither other threads nor an event loop.
 PART_RECORDS_MAX: Final = 1000
 
 
@@ -54,11 +54,11 @@ class ListSender:
             if self._encode is not None:
                 records = await self._encoded(topic, records, self._encode)
             if records:
-                await self._send(topic, records)
+                await self._send(topic, records, is_last=len(records) < PART_RECORDS_MAX)
             if len(records) < PART_RECORDS_MAX:
                 break
             # Each part costs a round trip. Their sum must not fail a call to a healthy cluster.
-            call.restart_limit()
+            call.begin_next_part()
 
         if self._schema_error is not None:
             raise ClientError(f"{self._schema_error}; {outcome_text(self.acknowledged)}")
@@ -66,7 +66,8 @@ class ListSender:
             self._input_error.add_note(self._counts(failed=0))
             raise self._input_error
         if not self.acknowledged:
-            await call.current_topic()  # No broker has confirmed that the topic still exists.
+            # No broker has confirmed that the topic still exists.
+            await call.current_topic(call.started_s)
 
     async def _next_part(self, items: Iterator[object], conversion: Conversion) -> list[Record]:
         call = self._call
@@ -111,7 +112,7 @@ class ListSender:
         key = ("schemas", topic.name, options.registry, options.schema, is_newest)
         return await call.look_up(key, ask, since_s=call.started_s)
 
-    async def _send(self, topic: Topic, records: list[Record]) -> None:
+    async def _send(self, topic: Topic, records: list[Record], *, is_last: bool) -> None:
         call = self._call
         if self.acknowledged:
             try:
@@ -121,12 +122,12 @@ class ListSender:
                 raise
         if misfit := await call.check(records):
             if misfit.position:
-                await self._send(topic, records[: misfit.position])
+                await self._send(topic, records[: misfit.position], is_last=True)
             raise Refused(misfit.error.code, f"{misfit.error}; {self._counts(failed=1)}")
         if timestamps_ms := [each.timestamp_ms for each in records if each.timestamp_ms]:
             await self._warn_of_expiry(topic, min(timestamps_ms))
 
-        delivery = await call.send(records)
+        delivery = await call.send(records, is_last=is_last)
         self.acknowledged += len(records) - len(delivery.errors)
         if delivery.errors:
             suffix = f"; {self._counts(failed=len(delivery.errors))}"

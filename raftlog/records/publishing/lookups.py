@@ -85,14 +85,15 @@ class Lookups:
         retry_until_s = deadline_s if has_deadline else monotonic_s() + patience_s
         failure: Exception | None = None
         while True:
-            lookup, is_own = self._join(key, since_s)
-            if is_own:
-                limits = (deadline_s, 0.0) if failure is None else (retry_until_s, PAUSE_S)
-                try:
+            own = _Lookup(monotonic_s())
+            try:
+                lookup = self._join(key, since_s, own)
+                if is_own := lookup is own:
+                    limits = (deadline_s, 0.0) if failure is None else (retry_until_s, PAUSE_S)
                     waiter.start(partial(lookup.run, ask, *limits))
-                except RuntimeError:  # The system has no more threads.
-                    lookup.is_done = True
-                    raise
+            except BaseException:  # Ctrl-C, or the system has no more threads.
+                own.is_done = True
+                raise
             if not lookup.is_done:
                 await lookup.wait(waiter, deadline_s + GRACE_S)
 
@@ -100,28 +101,28 @@ class Lookups:
             if lookup.is_answered and is_recent:
                 return cast("T", lookup.answer)
             if isinstance(lookup.error, Unreachable | Transient):
-                failure = _copy_of(lookup.error)
+                failure = copy_of(lookup.error)
                 if (is_own and not has_deadline) or monotonic_s() + PAUSE_S >= retry_until_s:
                     raise failure
             elif lookup.error is not None and is_recent:
-                raise _copy_of(lookup.error)
+                raise copy_of(lookup.error)
             if monotonic_s() >= deadline_s:
                 raise failure or Unreachable("the cluster or its schema registry does not answer")
 
-    def _join(self, key: Hashable, since_s: float) -> tuple[_Lookup, bool]:
-        """Return the lookup to wait for, and True if the caller must run it."""
+    def _join(self, key: Hashable, since_s: float, own: _Lookup) -> _Lookup:
+        """Return the lookup to wait for. If that is `own`, the caller must run it."""
         with self._lock:
             lookup = self._latest.get(key)
             if lookup is not None and (
                 not lookup.is_done or (lookup.is_answered and lookup.started_s >= since_s)
             ):
-                return lookup, False
+                return lookup
             if len(self._latest) >= KEYS_MAX:
                 self._latest.clear()
-            lookup = self._latest[key] = _Lookup(monotonic_s())
-            return lookup, True
+            self._latest[key] = own
+            return own
 
 
-def _copy_of(error: Exception) -> Exception:
+def copy_of(error: Exception) -> Exception:
     """Give each caller its own error, because raising one changes its traceback."""
     return copy(error) if isinstance(error, ClientError) else error

@@ -33,11 +33,14 @@ class Conversion:
         for item in items:
             if source := self._unknown_source(item):
                 run_blocking(self._learn_source(source))
-            yield self.outgoing(item)
+            record = self.outgoing(item)
+            if record.is_copy and record.partition >= self._partition_count:
+                record = record._replace(partition=lines.ANY_PARTITION)
+            yield record
 
     async def prepare_copy(self, record: Record) -> None:
         """Learn the numbers of partitions that place a record which was read from a topic."""
-        self._partition_count = (await self._call.current_topic()).limits.partition_count
+        self._partition_count = (await self._call.topic()).limits.partition_count
         if source := self._unknown_source(record):
             await self._learn_source(source)
 
@@ -49,7 +52,8 @@ class Conversion:
 
     async def _learn_source(self, name: str) -> None:
         try:
-            self._source_counts[name] = (await self._call.find_topic(name)).limits.partition_count
+            source = self._call.publisher.topics.kept(name) or await self._call.find_topic(name)
+            self._source_counts[name] = source.limits.partition_count
         except Refused:  # The job is from another cluster, or was read by another user.
             self._source_counts[name] = 0
 
@@ -76,7 +80,12 @@ class Conversion:
             headers += self._trace
         timestamp_ms = record.timestamp_ms or lines.NOW
         return lines.Record(
-            record.key, record.value, headers, self._partition_of(record), timestamp_ms
+            record.key,
+            record.value,
+            headers,
+            self._partition_of(record),
+            timestamp_ms,
+            is_copy=record.topic is not None,
         )
 
     def _partition_of(self, record: Record) -> int:
@@ -84,8 +93,6 @@ class Conversion:
             return lines.ANY_PARTITION
         if record.topic is None:
             return record.partition
-        if record.partition >= self._partition_count:
-            return lines.ANY_PARTITION  # It was read from a topic with more partitions.
         if isinstance(record, JobRecord) and record.key:
             source_count = self._source_counts.get(record.topic, 0)
             if record.partition < source_count < self._partition_count:

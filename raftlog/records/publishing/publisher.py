@@ -8,8 +8,8 @@
 
 `check` sends nothing. The `Delivery` has the result of each record.
 
-A call uses the kept metadata if a broker would refuse what is wrong about it. Otherwise it waits
-for a request that began after the call, and that concurrent calls share.
+A call waits for metadata only if its topic is new to the publisher, or if it would otherwise refuse
+a record. refresher.py keeps the metadata current.
 """
 
 from __future__ import annotations
@@ -21,23 +21,27 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, NotFound, Refused, Transient, Unreachable
+from raftlog.client.errors import ClientError, Refused, Transient, Unreachable
 from raftlog.client.topic_changes import TopicChanges
-from raftlog.codes import Code
+from raftlog.extras import needed_for
 from raftlog.records.delivery_problems import error_of_kind, why_refused
 from raftlog.records.producing import ProduceOptions
+from raftlog.records.sending.ignored_properties import warn_for_producer
 from raftlog.records.sending.sender import DIAGNOSIS_S_MAX
-from raftlog.records.sending.topics import LAYOUT_KEPT_S, Topic, Topics
+from raftlog.records.sending.topics import Topic, Topics
 from raftlog.records.text.lines import Record
-from raftlog.system.clocks import monotonic_s
+from raftlog.system.clocks import monotonic_s, wall_ms
 from raftlog.system.descriptors import after_fork
 
-from .lookups import Lookups
-from .shared_producer import INVALID_DIFFERENT_RECORD, Delivery, SharedProducers
+from .delivery import TIMED_OUT, Delivery, Format
+from .lookups import Lookups, copy_of
+from .shared_producer import SharedProducer
+from .turns import Lines, Turn
 from .waiting import Waiter
 
-CHECKS_AT_ONCE: Final = 500
-RECENT_S: Final = 1.0  # How long calls share the cause of a refusal, or a recent layout.
+RECORDS_AT_ONCE: Final = 250  # A call checks or places this many before other tasks may run.
+RECENT_S: Final = 1.0  # How long calls share the cause of a refusal, or an answer about a topic.
+SLOW_S: Final = 0.5  # A waiting call checks this often whether the cluster still answers.
 
 T = TypeVar("T")
 
@@ -59,14 +63,46 @@ class Publisher:
         """Begin without threads and locks. A forked child must not use those of its parent."""
         self.topics = Topics(self.brokers)
         self.lookups = Lookups()
-        self.producers = SharedProducers(self._warn)
-        weakref.finalize(self, self.producers.retire)
+        self.lines: Lines = {}
+        self.producer = SharedProducer(self.brokers.session, self.topics)
+        self._styles: dict[Hashable, tuple[Format, str]] = {}
+        self._close_producer = weakref.finalize(self, self.producer.close)
 
     def close(self) -> None:
-        """Close the producers. Running calls finish first, and a later call opens a new one."""
-        self.topics = Topics(self.brokers)
-        self.lookups = Lookups()
-        self.producers.close()
+        """Close the connections. Running calls finish first, and a later call opens new ones."""
+        self._close_producer()
+        self.producer.refresher.join()
+        self.begin_in_process()
+
+    def leave_to_parent(self) -> None:
+        self._close_producer.detach()
+        self.producer.leave_to_parent()
+        self.begin_in_process()
+
+    def ask(self, name: str) -> Topic:
+        """Ask the cluster about a topic, and keep the answer current. Raises ClientError."""
+        with needed_for("sending records"):
+            import confluent_kafka  # noqa: F401 - It has the texts of the errors.
+        topic = self.topics.ask(name)
+        self.producer.refresher.start()
+        return topic
+
+    def topic_for_librdkafka(self, name: str) -> Topic:
+        """Return the kept topic, unless the cluster may be down. librdkafka would not say that."""
+        topic = self.topics.kept(name)
+        client = self.brokers.metadata_client
+        return topic if topic and client and client.seems_usable() else self.ask(name)
+
+    def style_of(self, options: ProduceOptions) -> tuple[Format, str]:
+        """Return a call's format and partitioner. At first, warn of ignored client properties."""
+        key = (options.acks, options.compression, options.partitioner)
+        if (style := self._styles.get(key)) is None:
+            session = self.brokers.session
+            settings = options.settings(session)
+            warn_for_producer(session.properties, settings, self._warn)
+            style = (Format(options.acks, options.compression), settings["partitioner"])
+            self._styles[key] = style
+        return style
 
 
 class Misfit(NamedTuple):
@@ -82,7 +118,7 @@ class Call:
     With `limit_s`, all steps together keep trying for that long. Without it, they wait the
     session's timeout for the cluster, and `options.delivery_timeout_s` for acknowledgements.
 
-    With `trusts_recent_layout`, a layout counts as current for RECENT_S, and is not used later.
+    With a `turn`, its records are queued after those of the earlier calls in that line.
     """
 
     def __init__(
@@ -92,7 +128,7 @@ class Call:
         waiter: Waiter,
         limit_s: float | None,
         *,
-        trusts_recent_layout: bool = False,
+        turn: Turn | None = None,
     ) -> None:
         self.publisher = publisher
         self.options = options
@@ -100,44 +136,34 @@ class Call:
         self.started_s = monotonic_s()
         self.deadline_s = self.started_s + (limit_s or math.inf)
         self._limit_s = limit_s
-        age_s_max = RECENT_S if trusts_recent_layout else LAYOUT_KEPT_S
-        self._topic = publisher.topics.kept(options.topic, self.started_s, age_s_max=age_s_max)
-        self._is_topic_current = trusts_recent_layout
+        self._turn = turn
+        self._producer = publisher.producer  # The call keeps it if the publisher is closed.
+        self._topic = publisher.topics.kept(options.topic)
 
-    def restart_limit(self) -> None:
-        self.deadline_s = monotonic_s() + (self._limit_s or math.inf)
+    def begin_next_part(self) -> None:
+        """Restart the limit of a long call."""
+        now_s = monotonic_s()
+        self.deadline_s = now_s + (self._limit_s or math.inf)
+        if self._turn is not None:
+            self._turn.line.progress_s = now_s
+
+    async def refresh_topic(self) -> None:
+        """Let a long call see the layout that new calls see."""
+        self._topic = self.publisher.topics.kept(self.options.topic)
+        await self.topic()
 
     async def topic(self) -> Topic:
         """Return the topic, whose layout may be older than the call."""
-        return self._topic or await self.current_topic()
+        return self._topic or await self.current_topic(self.started_s)
 
-    async def current_topic(self) -> Topic:
-        """Return the topic with all changes that were made before the call."""
-        if self._topic is None or not self._is_topic_current:
-            await self.waiter.let_others_join()
-            return await self._update_topic(self.started_s)
-        return self._topic
-
-    async def refresh_topic(self) -> None:
-        """Let a long call see the layout that new calls see. Each change replaces the producer."""
-        await self._update_topic(self.started_s)
-
-    async def _update_topic(self, since_s: float) -> Topic:
+    async def current_topic(self, since_s: float) -> Topic:
+        """Return the topic with all changes that were made before this time."""
         self._topic = await self.find_topic(self.options.topic, since_s=since_s)
-        self._is_topic_current = True
         return self._topic
-
-    def _topic_for(self, records: Sequence[Record]) -> Topic | None:
-        """Return the topic, or None if these records must wait for `current_topic`."""
-        topic = self._topic
-        if topic is None or self._is_topic_current:
-            return topic
-        # With acks=0, no refusal would arrive.
-        return None if self.options.acks == 0 or topic.needs_current_layout(records) else topic
 
     async def find_topic(self, name: str, *, since_s: float = -math.inf) -> Topic:
         since_s = max(since_s, monotonic_s() - RECENT_S, TopicChanges.latest_s)
-        return await self.look_up(name, partial(self.publisher.topics.ask, name), since_s=since_s)
+        return await self.look_up(name, partial(self.publisher.ask, name), since_s=since_s)
 
     async def look_up(self, key: Hashable, ask: Callable[[], T], *, since_s: float) -> T:
         """Return the result of a blocking function. Calls with the same key share it."""
@@ -157,7 +183,7 @@ class Call:
 
     async def check(self, records: Sequence[Record]) -> Misfit | None:
         """Check the partitions, and the keys and sizes if the user may read the topic's limits."""
-        topic = self._topic_for(records) or await self.current_topic()
+        topic = self._topic or await self.topic()
         if len(records) == 1 and topic.refusal(records[0], is_compressed=False) is None:
             return None  # The most frequent case needs no further coroutine.
         misfit = await self._first_misfit(topic, records)
@@ -171,88 +197,95 @@ class Call:
         for number, record in enumerate(records, 1):
             if error := topic.refusal(record, is_compressed=is_compressed):
                 return Misfit(number - 1, error)
-            if number % CHECKS_AT_ONCE == 0:
+            if number % RECORDS_AT_ONCE == 0:
                 await self.waiter.give_way()
         return None
 
     async def _renew_topic(self) -> Topic:
         self.publisher.topics.forget_limits(self.options.topic)
-        return await self._update_topic(monotonic_s())
+        return await self.current_topic(monotonic_s())
 
-    async def send(self, records: Sequence[Record]) -> Delivery:
+    async def send(self, records: Sequence[Record], *, is_last: bool = True) -> Delivery:
         """Send records in their order, and return when each is acknowledged or has failed.
 
-        After a cancellation, the records that librdkafka already has may still be written.
+        After a cancellation, the records that are on their way may still be written.
         """
-        topic = self._topic_for(records) or await self.current_topic()
-        while True:
-            deadline_s = min(self.deadline_s, monotonic_s() + self.options.delivery_timeout_s)
-            delivery = Delivery(topic, records, self.waiter, deadline_s)
-            await self._deliver(delivery)
-            while delivery.is_returned or (delivery.errors and delivery.is_suspect):
-                if delivery.errors:
-                    delivery.prepare_resending()
-                await self._deliver(delivery)
-
-            if isinstance(delivery.problem, Unreachable) and self._limit_s is not None:
-                if monotonic_s() >= deadline_s or delivery.is_partly_written:
-                    raise delivery.problem
-                topic = await self._renew_topic()  # No producer could be opened.
-            elif delivery.problem is not None:
-                raise delivery.problem
-            elif delivery.errors and await self._has_met_change(delivery):
-                topic = await self.topic()
-            else:
-                return delivery
-
-    async def _deliver(self, delivery: Delivery) -> None:
+        turn = self._turn
+        if turn is not None and not turn.has_come:
+            await self._wait_for(turn)
+        format, partitioner = self.publisher.style_of(self.options)
+        delivery = Delivery(
+            self._topic or await self.topic(),
+            records,
+            self.waiter,
+            format=format,
+            partitioner=partitioner,
+            timestamp_ms=wall_ms(),
+            deadline_s=min(self.deadline_s, monotonic_s() + self.options.delivery_timeout_s),
+        )
+        for start in range(0, len(records), RECORDS_AT_ONCE):
+            if start:
+                await self.waiter.give_way()
+            delivery.place(range(start, min(start + RECORDS_AT_ONCE, len(records))))
         try:
-            self.publisher.producers.submit(delivery, self.options)
-            while not (delivery.is_done or delivery.is_slow):
-                await self.waiter.wait()
-            if not delivery.is_done:
-                await self._check_topic_of(delivery)
-            while not delivery.is_done:
-                await self.waiter.wait()
+            self._producer.submit(delivery)
+            if turn is not None and is_last:
+                turn.leave()
+            await self._await_answers(delivery)
         except BaseException:
-            delivery.is_abandoned = True
+            delivery.deadline_s = -math.inf
             raise
-        if delivery.topic_error is not None and delivery.problem is not None:
-            raise delivery.topic_error
+        return delivery
 
-    async def _check_topic_of(self, delivery: Delivery) -> None:
-        """Note the error that the call would have begun with, had it asked for metadata."""
-        try:
-            await self.find_topic(self.options.topic, since_s=delivery.started_s)
-        except ClientError as error:
-            delivery.topic_error = error
-            delivery.is_abandoned = isinstance(error, NotFound) or self._limit_s is None
+    async def _wait_for(self, turn: Turn) -> None:
+        """Wait for the earlier calls. The progress of a long one restarts the limit."""
+        while True:
+            limit_s = self._limit_s or math.inf
+            self.deadline_s = max(self.deadline_s, turn.line.progress_s + limit_s)
+            if turn.has_come:
+                self._topic = self.publisher.topics.kept(self.options.topic) or self._topic
+                return
+            if monotonic_s() >= self.deadline_s:
+                raise Unreachable(
+                    f"gave up after {limit_s:g} s: an earlier call for topic {self.options.topic} "
+                    "is still waiting; nothing was sent"
+                )
+            await self.waiter.wait(self.deadline_s - monotonic_s())
 
-    async def _has_met_change(self, delivery: Delivery) -> bool:
-        """True if nothing was written, because the topic is new or its limit was lowered."""
+    async def _await_answers(self, delivery: Delivery) -> None:
+        refresher = self._producer.refresher
+        sent_s = now_s = monotonic_s()
+        while not delivery.is_done:
+            await self.waiter.wait(min(SLOW_S, delivery.deadline_s - now_s))
+            if delivery.is_done:
+                return
+            now_s = monotonic_s()
+            refresher.start()  # Its thread may have been ending when the records were queued.
+            is_silent = refresher.answered_s < sent_s
+            if now_s >= delivery.deadline_s:
+                is_outage = refresher.failure or (is_silent and now_s - sent_s > 2 * SLOW_S)
+                self._producer.give_up(delivery, self._outage() if is_outage else None)
+            elif is_silent:
+                refresher.hurry()
+                is_overdue = now_s - sent_s >= self.publisher.brokers.timeout_s
+                if self._limit_s is None and is_overdue and refresher.is_cluster_down:
+                    self._producer.give_up(delivery, refresher.failure)
+
+    def _outage(self) -> ClientError:
+        reason = self._producer.refresher.failure or "the cluster does not answer"
+        return Unreachable(f"gave up after {self.options.delivery_timeout_s:g} s: {reason}")
+
+    async def error_of(self, delivery: Delivery, *, suffix: str = "") -> Exception:
+        """Return the error of the first bad record, with its cause if that can be found."""
         from confluent_kafka import KafkaError
 
-        outdated = {
-            Code.MESSAGE_TOO_LARGE,
-            Code.UNKNOWN_TOPIC_OR_PARTITION,
-            KafkaError._UNKNOWN_PARTITION,
-            KafkaError._UNKNOWN_TOPIC,
-        }
-        codes = {error.code() for error in delivery.errors.values()}
-        if delivery.is_partly_written or not codes <= outdated:
-            return False
-        topic = await self._renew_topic()
-        if codes == {Code.MESSAGE_TOO_LARGE}:
-            return topic.batch_bytes_max < delivery.topic.batch_bytes_max
-        return topic.layout != delivery.topic.layout
-
-    async def error_of(self, delivery: Delivery, *, suffix: str = "") -> ClientError:
-        """Return the error of the first bad record, with its cause if that can be found."""
-        if (cause := delivery.topic_error) is not None:
-            cause.args = (f"{cause.args[0]}{suffix}",)
+        if delivery.cause is not None:
+            cause = copy_of(delivery.cause)
+            if isinstance(cause, ClientError):
+                cause.args = (f"{cause.args[0]}{suffix}",)
             return cause
-        errors = [delivery.errors[index] for index in sorted(delivery.errors)]
-        error = min(errors, key=lambda each: each.code() == INVALID_DIFFERENT_RECORD)
+        codes = [delivery.errors[index] for index in sorted(delivery.errors)]
+        error = KafkaError(min(codes, key=lambda code: code == TIMED_OUT))
         topic = delivery.topic
         self.publisher.topics.forget_limits(topic.name)
         try:
@@ -260,7 +293,7 @@ class Call:
                 ("refusal", topic.name, error.code()),
                 partial(why_refused, topic.session, topic.name, error),
                 self.waiter,
-                since_s=max(delivery.started_s, monotonic_s() - RECENT_S),
+                since_s=max(self.started_s, monotonic_s() - RECENT_S),
                 deadline_s=max(self.deadline_s, monotonic_s()) + DIAGNOSIS_S_MAX,
             )
         except ClientError:
@@ -273,7 +306,7 @@ _all: Final[weakref.WeakSet[Publisher]] = weakref.WeakSet()
 
 def _begin_all_in_child() -> None:
     for publisher in _all:
-        publisher.begin_in_process()
+        publisher.leave_to_parent()
 
 
 after_fork(_begin_all_in_child)

@@ -1,545 +1,259 @@
-"""Producers whose batches concurrent calls share.
+"""The producer whose batches concurrent calls share.
 
-Each producer has a thread, which works in rounds: it passes the waiting deliveries to librdkafka,
-flushes them, and wakes their callers. A lone caller that may block runs its first round itself,
-because the two switches between threads would add a fifth to its CPU time.
+Callers only queue their records. Each link to a leader has a thread, which sends one request at a
+time. The records that arrive meanwhile make the next batches, so nothing lingers.
 
-If a broker refuses a shared batch, its deliveries are suspects. They are sent again by a producer
-for suspects, one at a time in each partition. So they wait for no other partition, and no other
-call waits for them.
+It does not use librdkafka, which has one timeout and one epoch for all records of a producer. Calls
+with different deadlines would need different producer ids, and brokers keep no order between those.
 
-No record may be sent after its call has timed out. But librdkafka can only drop all records of a
-producer, and sending the others again could write them twice. So deliveries share a producer only
-if their deadlines are close, and they time out together, at the last of these deadlines.
+Nothing waits or starts under the lock. It may be older than gevent's patch, and would then block
+all greenlets. A thread registers itself, so that Ctrl-C in its starter leaves nothing half done.
 """
 
 from __future__ import annotations
 
-import atexit
-import math
 import threading
 import time
-from collections import deque
-from collections.abc import Callable, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable, Mapping
+from typing import Final, TypeAlias
 
-from raftlog.client.deadlines import WAIT_S_MIN, until
-from raftlog.client.errors import ClientError, InvalidArgument, Unreachable
-from raftlog.codes import Code
-from raftlog.records.kept_producers import IDLE_S_MAX, PRODUCERS_MAX, leak
-from raftlog.records.producing import ProduceOptions
-from raftlog.records.sending.file_check import size_bytes_min
-from raftlog.records.sending.producers import LINGER_MS, has_topic, offset_of
-from raftlog.records.sending.topics import Layout, Topic
-from raftlog.records.text.lines import Record
+from raftlog.backoff import Backoff
+from raftlog.client.brokers import is_retriable
+from raftlog.client.errors import ClientError, Refused
+from raftlog.client.known_brokers import Address
+from raftlog.client.session import RETRY_PAUSE_S, Session
+from raftlog.records.sending.producers import BATCH_BYTES_DEFAULT
+from raftlog.records.sending.topics import TOPICS_MAX, UNUSED_S_MAX, Topic, Topics
 from raftlog.system.clocks import monotonic_s
-from raftlog.system.descriptors import after_fork
 
-from .waiting import Blocking, Waiter, wake_all
+from .delivery import Delivery
+from .leader_link import UNANSWERED, Answer, LeaderLink
+from .queues import RETRIED_CODES, Batch, TopicQueue
+from .refresher import Refresher
+from .waiting import wake_all
 
-if TYPE_CHECKING:
-    from confluent_kafka import KafkaError, Message, Producer
+# A broker answers the requests of a connection in order, so a stalled topic delays the others.
+# Topics are therefore spread over this many lanes, and each lane has its own link to a leader.
+LANES: Final = 8
+REQUEST_BYTES: Final = BATCH_BYTES_DEFAULT  # A request of this size takes no further batch.
+KEEP_ALIVE_S: Final = 10.0
+# A former leader gets this long to answer. Without idempotence, a retry could write records twice.
+FORMER_LEADER_S_MAX: Final = 1.0
 
-ROUND_S_MAX: Final = 0.02  # A partition that does not answer delays the others by this much.
-# A call may time out this late: by a share of its limit, or by the minimum. While a partition is
-# offline, each such period needs another producer.
-LATENESS_SHARE: Final = 0.05
-LATENESS_S_MIN: Final = 0.5
-SLOW_S: Final = 0.5  # A caller is woken after this time, to check that the topic still exists.
-REST_S_MAX: Final = 1.0  # Ctrl-C may have kept a caller from notifying the thread.
-CLOSE_S_MAX: Final = 2.0
-INVALID_DIFFERENT_RECORD: Final = -138  # librdkafka's code if a broker names the bad records.
-# With these errors, a broker refuses a whole batch because of one record, and writes none of it.
-BATCH_CODES: Final = frozenset(
-    {
-        INVALID_DIFFERENT_RECORD,
-        Code.CORRUPT_MESSAGE,
-        Code.INVALID_RECORD,
-        Code.INVALID_TIMESTAMP,
-        Code.MESSAGE_TOO_LARGE,
-        Code.RECORD_LIST_TOO_LARGE,
-    }
-)
-SETTINGS: Final = {
-    # After a timeout of its own, librdkafka starts a new epoch, in which a retry is a duplicate.
-    "delivery.timeout.ms": 0,
-    "linger.ms": 100,  # The flush ends a round's batches, not the time.
-    "sticky.partitioning.linger.ms": 2 * LINGER_MS,  # The default would be twice linger.ms.
-    # Records without keys find added partitions this way. The age is librdkafka's default.
-    "topic.metadata.refresh.interval.ms": 5000,
-    "metadata.max.age.ms": 900_000,
-    # The callers hold these records anyway, and one of them must not fill the queue of all.
-    "queue.buffering.max.messages": 0,
-    "queue.buffering.max.kbytes": 2**31 - 1,
-}
-
-
-class Delivery:
-    """The records of one call, and their results by index.
-
-    A record is acknowledged if the delivery is done and `errors` does not have it. Even then its
-    offset can be None: with acks=0, or if only a later batch proved that it was written.
-    """
-
-    def __init__(
-        self, topic: Topic, records: Sequence[Record], waiter: Waiter, deadline_s: float
-    ) -> None:
-        self.topic = topic
-        self.records = records
-        self.waiter = waiter
-        self.deadline_s = deadline_s
-        self.errors: dict[int, KafkaError] = {}
-        self.problem: Exception | None = None  # An error of the whole delivery, not of a record.
-        self.topic_error: ClientError | None = None  # Why the topic was not found meanwhile.
-        self.is_done = False
-        self.is_slow = False
-        self.is_returned = False  # It was not sent, and needs another producer.
-        self.is_abandoned = False  # The caller no longer wants the records to be sent.
-
-        self.started_s = monotonic_s()
-        self.unanswered = set(range(len(records)))
-        # The `__setitem__` of each dict takes the delivery report of one record. confluent-kafka
-        # loses Ctrl-C in a callback that is written in Python.
-        self.reports: list[dict[KafkaError | None, Message]] = [{} for _ in records]
-        self.refused_in: dict[int, int] = {}  # The partitions of the records that are sent again.
-        self.has_neighbours = False  # Its batches may have had records of other calls.
-        self.must_be_alone = False
-
-    @property
-    def partitions(self) -> list[int | None]:
-        return [next(iter(each.values())).partition() if each else None for each in self.reports]
-
-    @property
-    def offsets(self) -> list[int | None]:
-        return [offset_of(each[None]) if None in each else None for each in self.reports]
-
-    def read_reports(self) -> None:
-        reports = self.reports
-        unanswered = set()
-        for index in self.unanswered:
-            if None in reports[index]:
-                continue  # The record is acknowledged.
-            if (error := next(iter(reports[index]), None)) is None:
-                unanswered.add(index)
-            else:
-                self.errors[index] = error
-        self.unanswered = unanswered
-
-    def fail_from(self, index: int, error: KafkaError | None) -> None:
-        """Expect no report for this record and the later ones. Without `error`, set `problem`."""
-        self.read_reports()
-        rest = {each for each in self.unanswered if each >= index}
-        self.unanswered -= rest
-        if error is not None:
-            self.errors.update(dict.fromkeys(rest, error))
-
-    def prepare_resending(self) -> None:
-        """Let the refused records be sent alone, which shows whose record was the bad one."""
-        self.unanswered = set(self.errors)
-        for index, partition in enumerate(self.partitions):
-            if index in self.errors:
-                self.reports[index] = {}
-                if partition is not None:
-                    self.refused_in[index] = partition
-        self.errors = {}
-        self.has_neighbours = False
-        self.must_be_alone = True
-
-    def unanswered_partitions(self) -> set[tuple[str, int | None]]:
-        """Return the partitions that a suspect still needs. Its refusals have named them."""
-        return {(self.topic.name, self.refused_in.get(index)) for index in self.unanswered}
-
-    @property
-    def is_partly_written(self) -> bool:
-        return len(self.errors) + len(self.unanswered) < len(self.records)
-
-    @property
-    def has_only_refused_batches(self) -> bool:
-        return all(error.code() in BATCH_CODES for error in self.errors.values())
-
-    @property
-    def is_suspect(self) -> bool:
-        """True if the errors may be a neighbour's, and resending keeps the records in order."""
-        if self.problem is not None or not self.has_neighbours:
-            return False
-        refused = set()
-        for index, partition in enumerate(self.partitions):
-            if index in self.errors:
-                refused.add(partition)
-            elif partition in refused:
-                return False
-        return self.has_only_refused_batches
+Route: TypeAlias = tuple[Address, int]  # A leader and a lane.
 
 
 class SharedProducer:
-    """A producer and its thread, which also opens and closes it."""
+    """Any thread may use it. After `close`, it has threads only while records are unanswered."""
 
-    def __init__(self, settings: object, open_producer: Callable[[], Producer]) -> None:
-        self.settings = settings
-        self.is_retired = False  # It takes no more deliveries, and closes after the last one.
-        self._open_producer = open_producer
-        self._producer: Producer
-        self._layouts: dict[str, Layout] = {}
-        self._lock = threading.RLock()  # The garbage collector may call `retire` in any thread.
-        self._arrival = threading.Condition(self._lock)
-        self._waiting: deque[Delivery] = deque()
-        self._sent: list[Delivery] = []
-        self._is_resting = False  # The thread is waiting for a first delivery.
-        self._is_lent = False  # A caller is running a round, and the thread must keep resting.
-        self._caller_count = 1  # How many callers were active at the end of the last round.
-        self._used_s = monotonic_s()
-        self._wanted_count = 1  # The thread is notified when this many deliveries wait.
-        self._earliest_s = math.inf  # The range of the deadlines of all deliveries.
-        self._latest_s = -math.inf
-        self._thread = threading.Thread(target=self._run, name="raftlog-producer", daemon=True)
-
-    def start(self) -> None:
-        _running.add(self)
-        self._thread.start()
-
-    @property
-    def is_idle(self) -> bool:
-        return self._earliest_s == math.inf
-
-    def accept(self, delivery: Delivery) -> bool:
-        """Queue a delivery, or return False if it needs another producer. `begin` must follow."""
-        topic = delivery.topic
-        with self._lock:
-            # librdkafka would notice new partitions only after minutes, and misplace keys.
-            known = self._layouts.setdefault(topic.name, topic.layout)
-            if known is not topic.layout and known != topic.layout:
-                self.retire()
-            if self.is_retired:
-                return False
-            earliest_s = latest_s = delivery.deadline_s
-            if not self.is_idle:
-                earliest_s = min(self._earliest_s, earliest_s)
-                latest_s = max(self._latest_s, latest_s)
-                lateness_s = max(LATENESS_S_MIN, LATENESS_SHARE * (earliest_s - delivery.started_s))
-                if latest_s - earliest_s > lateness_s:
-                    return False
-            self._earliest_s = earliest_s
-            self._latest_s = latest_s
-            self._waiting.append(delivery)
-            self._used_s = delivery.started_s
-            return True
-
-    def begin(self, delivery: Delivery) -> None:
-        """Have an accepted delivery sent, by the thread or by its lone caller."""
-        is_borrowed = False
-        try:
-            with self._lock:
-                waiting = self._waiting
-                is_free = self._is_resting and not self._is_lent and not self._sent
-                is_lone = self._caller_count <= 1 and len(waiting) == 1 and waiting[0] is delivery
-                if not (is_free and is_lone and isinstance(delivery.waiter, Blocking)):
-                    if len(waiting) >= self._wanted_count:
-                        self._arrival.notify()
-                    return
-                self._is_lent = is_borrowed = True
-                self._sent.append(waiting.popleft())
-            self._send_in_caller(delivery)
-        finally:
-            if is_borrowed:
-                self._is_lent = False
-                self._take_back(delivery)
-
-    def _send_in_caller(self, delivery: Delivery) -> None:
-        try:
-            self._enqueue(delivery)
-            self._producer.flush(ROUND_S_MAX)
-            delivery.read_reports()
-        except BaseException as error:
-            self.retire()  # A signal's handler may have interrupted a delivery report.
-            if isinstance(error, SystemError):  # Ctrl-C has met librdkafka's callback for logs.
-                raise error.__cause__ or KeyboardInterrupt() from None
-            if (fatal := _kafka_error_in(error)) is None:
-                raise
-            delivery.fail_from(0, fatal)
-
-    def _take_back(self, delivery: Delivery) -> None:
-        """End a round that a caller has run, and leave any remaining work to the thread."""
-        with self._lock:
-            is_untouched = self._is_resting and self._sent == [delivery] and not self._waiting
-            if is_untouched and not (delivery.unanswered or delivery.errors or self.is_retired):
-                self._earliest_s = math.inf
-                self._latest_s = -math.inf
-                delivery.is_done = True
-                self._sent.clear()
-            else:
-                self._arrival.notify()
-
-    def retire(self) -> None:
-        with self._lock:
-            self.is_retired = True
-            self._arrival.notify()
-
-    def close(self) -> None:
-        """Close the producer now if it is idle, and otherwise when its calls have ended."""
-        self.retire()
-        if self.is_idle and self._thread.is_alive():
-            self._thread.join(CLOSE_S_MAX)
-
-    def detach(self) -> object:
-        """Give up librdkafka's producer. Return it, or None if it is not open."""
-        return vars(self).pop("_producer", None)
-
-    def _run(self) -> None:
-        try:
-            with until(self._latest_s):
-                self._producer = self._open_producer()
-            self._serve()
-        except Exception as error:
-            self.retire()
-            for delivery in (*self._sent, *self._waiting):
-                delivery.problem = error.with_traceback(None)
-            _finish([*self._sent, *self._waiting])
-        finally:
-            self.detach()  # Dropping the last reference closes it.
-            _running.discard(self)
-
-    def _serve(self) -> None:
-        from confluent_kafka import KafkaError, KafkaException
-
-        error = KafkaError(KafkaError._MSG_TIMED_OUT)
-        try:
-            while self._await_deliveries():
-                for delivery in self._next_round():
-                    self._enqueue(delivery)
-                if queued_count := self._producer.flush(ROUND_S_MAX):
-                    time.sleep(WAIT_S_MIN)  # With gevent, no other greenlet runs during a flush.
-                self._settle(queued_count)
-        except KafkaException as fatal:  # The cluster refuses the producer itself.
-            error = fatal.args[0]
-            self.retire()
-
-        if rest := [*self._sent, *self._waiting]:
-            for delivery in rest:
-                delivery.fail_from(0, error)
-            self._producer.purge()
-            _finish(rest)
-
-    def _await_deliveries(self) -> bool:
-        """Wait until a round should begin. Retire and return False if the producer should close."""
-        with self._lock:
-            self._rest()
-            # The callers of the last round are likely to return. A lone caller waits for nobody.
-            if 0 < len(self._waiting) < self._caller_count and not self._waiting[0].must_be_alone:
-                self._wanted_count = self._caller_count
-                self._arrival.wait(LINGER_MS / 1000)
-            is_unwanted = not self._waiting and all(
-                each.is_abandoned and each.is_slow for each in self._sent
-            )
-            if is_unwanted or monotonic_s() >= self._latest_s:
-                self.is_retired = True
-                return False
-            return True
-
-    def _rest(self) -> None:
-        """Wait until there is work, or the producer should close. The caller holds the lock."""
-        self._wanted_count = 1
-        self._is_resting = True
-        while self._is_lent or (self.is_idle and not self.is_retired):
-            self._arrival.wait(REST_S_MAX)
-            if monotonic_s() - self._used_s > IDLE_S_MAX:
-                self.is_retired = True
-        self._is_resting = False
-
-    def _next_round(self) -> list[Delivery]:
-        """Take the deliveries that fit into one batch together, or a single larger one.
-
-        A bad neighbour then fails all records that a call has for a partition, and they can be
-        sent again in their order.
-        """
-        if self._waiting and self._waiting[0].must_be_alone:
-            return self._next_suspects()
-        sent = self._sent
-        first = len(sent)
-        size_bytes = 0
-        while self._waiting:
-            delivery = self._waiting[0]
-            size_bytes += sum(map(size_bytes_min, delivery.records))
-            if len(sent) > first and size_bytes > delivery.topic.batch_bytes_max:
-                break
-            sent.append(self._waiting.popleft())
-        if len(sent) > max(first, 1):
-            for delivery in sent:
-                delivery.has_neighbours = True
-        return sent[first:]
-
-    def _next_suspects(self) -> list[Delivery]:
-        """Take the suspects that have their partitions to themselves."""
-        busy = {partition for each in self._sent for partition in each.unanswered_partitions()}
-        chosen = []
-        for delivery in self._waiting.copy():
-            partitions = delivery.unanswered_partitions()
-            if busy.isdisjoint(partitions):
-                busy |= partitions
-                chosen.append(delivery)
-                self._sent.append(delivery)
-                self._waiting.remove(delivery)
-        return chosen
-
-    def _enqueue(self, delivery: Delivery) -> None:
-        if delivery.is_abandoned:
-            delivery.problem = Unreachable("the call has ended before its records were sent")
-            delivery.unanswered.clear()
-        produce = self._producer.produce
-        topic = delivery.topic.name
-        refused_in = delivery.refused_in
-        for index in sorted(delivery.unanswered):
-            record = delivery.records[index]
-            partition = refused_in.get(index, record.partition) if refused_in else record.partition
-            report = delivery.reports[index].__setitem__
-            try:
-                if not (record.timestamp_ms or record.headers):  # Keywords make the call slower.
-                    produce(topic, record.value, record.key, partition, report)
-                    continue
-                produce(
-                    topic,
-                    record.value,
-                    record.key,
-                    partition,
-                    report,
-                    timestamp=record.timestamp_ms,
-                    headers=record.headers or None,  # type: ignore[arg-type]
-                )
-            except Exception as error:
-                refusal = _kafka_error_in(error)
-                if isinstance(error, TypeError | ValueError | OverflowError):
-                    delivery.problem = InvalidArgument(f"librdkafka can't send a record: {error}")
-                elif refusal is None:
-                    raise
-                delivery.fail_from(index, refusal)
-                return
-
-    def _settle(self, queued_count: int) -> None:
-        """Wake the callers that have their results. librdkafka still has `queued_count` records."""
-        # While a broker stalls, looking at every record in each round would starve other threads.
-        if queued_count != sum(len(each.unanswered) for each in self._sent):
-            for delivery in self._sent:
-                delivery.read_reports()
-        done = [each for each in self._sent if not each.unanswered]
-        self._sent = [each for each in self._sent if each.unanswered]
-        # librdkafka remembers some errors, such as a missing right. And after any refusal, it sends
-        # nothing until all its requests are answered, which a frozen broker prevents.
-        if any(
-            each.errors and (self._sent or not each.has_only_refused_batches)
-            for each in (*done, *self._sent)
-        ):
-            self.retire()
-            done += self._return_waiting()
-
-        with self._lock:
-            self._caller_count = len(done) + len(self._waiting)
-            deadlines_s = [each.deadline_s for each in (*self._sent, *self._waiting)]
-            self._earliest_s = min(deadlines_s, default=math.inf)
-            self._latest_s = max(deadlines_s, default=-math.inf)
-        _finish(done)
-        if self._sent:
-            self._wake_slow()
-
-    def _return_waiting(self) -> list[Delivery]:
-        """Remove the deliveries that librdkafka has not got. Their callers submit them again."""
-        with self._lock:
-            returned = list(self._waiting)
-            self._waiting.clear()
-        for delivery in returned:
-            delivery.is_returned = True
-        return returned
-
-    def _wake_slow(self) -> None:
-        before_s = monotonic_s() - SLOW_S
-        slow = [each for each in self._sent if not each.is_slow and each.started_s < before_s]
-        for delivery in slow:
-            delivery.is_slow = True
-        wake_all(each.waiter for each in slow)
-
-
-def _kafka_error_in(error: BaseException) -> KafkaError | None:
-    from confluent_kafka import KafkaException
-
-    return error.args[0] if isinstance(error, KafkaException) else None
-
-
-def _finish(deliveries: list[Delivery]) -> None:
-    for delivery in deliveries:
-        delivery.is_done = True
-    wake_all([each.waiter for each in deliveries])
-
-
-class SharedProducers:
-    """The producers of one `Publisher`. Calls with equal options usually need only one."""
-
-    def __init__(self, warn: Callable[[str], None]) -> None:
-        self._warn = warn
-        self._producers: list[SharedProducer] = []
+    def __init__(self, session: Session, topics: Topics) -> None:
+        self.refresher = Refresher(topics, self._busy_names, self._learn)
+        self._session = session
         self._lock = threading.Lock()
+        self._queues: dict[str, tuple[TopicQueue, int]] = {}  # Each with its lane.
+        self._busy: dict[TopicQueue, int] = {}  # Those that have records.
+        self._links: dict[Route, LeaderLink] = {}
 
-    def submit(self, delivery: Delivery, options: ProduceOptions) -> None:
-        """Begin a delivery. If it must wait, its waiter is woken after SLOW_S and at its end."""
-        delivery.is_done = delivery.is_slow = delivery.is_returned = False
-        self._queue(delivery, options).begin(delivery)
-
-    def _queue(self, delivery: Delivery, options: ProduceOptions) -> SharedProducer:
-        topic = delivery.topic
-        settings = (
-            topic.session,
-            topic.batch_bytes_max,
-            options.acks,
-            options.compression,
-            options.partitioner,
-            delivery.must_be_alone,
-        )
+    def submit(self, delivery: Delivery) -> None:
+        """Queue a placed delivery behind all earlier ones. Its waiter is woken when it is done."""
+        name = delivery.topic.name
+        partitions = [piece.partition for piece in delivery.pieces]
         with self._lock:
-            for producer in self._producers:
-                if producer.settings == settings and producer.accept(delivery):
-                    return producer
-            usable = [each for each in self._producers if not each.is_retired]
-            for surplus in [each for each in usable if each.is_idle][:-PRODUCERS_MAX]:
-                surplus.retire()
-            producer = SharedProducer(settings, partial(self._open, topic, options))
-            producer.accept(delivery)
-            producer.start()
-            self._producers = [*usable, producer]
-            return producer
+            queue, lane = self._queues.get(name) or self._new_queue(delivery.topic)
+            self._busy[queue] = lane
+            queue.add(delivery)
+        self.refresher.start()
+        self._wake_links(queue, lane, partitions)
 
-    def _open(self, topic: Topic, options: ProduceOptions) -> Producer:
-        producer = options.open_producer(
-            topic.session,
-            warn=self._warn,
-            batch_bytes_max=topic.batch_bytes_max,
-            overrides=SETTINGS,
-        )
-        # The result is not needed, but the request makes the producer ready 0.5 s sooner.
-        has_topic(producer, topic.name, timeout_s=topic.session.timeout_s)
-        return producer
+    def _new_queue(self, topic: Topic) -> tuple[TopicQueue, int]:
+        if len(self._queues) >= TOPICS_MAX:
+            self._queues = {queue.topic.name: (queue, lane) for queue, lane in self._busy.items()}
+        self._queues[topic.name] = (TopicQueue(topic), len(self._queues) % LANES)
+        return self._queues[topic.name]
 
-    def retire(self) -> None:
-        # A forked child has none running, and their locks may be held forever.
-        for producer in _running.intersection(self._producers):
-            producer.retire()
+    def give_up(self, delivery: Delivery, cause: ClientError | None) -> None:
+        """Fail a delivery's unanswered records, and end requests for which no other call waits."""
+        now_s = monotonic_s()
+        with self._lock:
+            delivery.give_up(cause)
+            for link in self._links.values():
+                pieces = (piece for batch in link.batches for piece in reversed(batch.pieces))
+                if link.batches and not any(piece.delivery.is_wanted(now_s) for piece in pieces):
+                    link.abort()
+
+    def reconnect(self) -> None:
+        """Let each link log in again before its next request."""
+        for link in self._links.copy().values():
+            link.must_reconnect = True
 
     def close(self) -> None:
-        for producer in self._producers:
-            producer.close()
+        """This takes no lock, because the garbage collector may call it in any thread."""
+        self.refresher.is_closed = True
+        self.refresher.hurry()
+        for link in self._links.copy().values():
+            link.waiter.wake()
 
+    def leave_to_parent(self) -> None:
+        """Send nothing in a forked child. With gevent, the threads survive the fork."""
+        self.refresher.is_closed = True
+        self._busy = {}
+        for link in self._links.values():
+            link.close()
 
-_running: Final[set[SharedProducer]] = set()
+    def _wake_links(self, queue: TopicQueue, lane: int, partitions: Iterable[int]) -> None:
+        for leader in set(map(queue.leader_of, partitions)):
+            if leader is None:
+                self.refresher.hurry()
+            elif link := self._links.get((leader, lane)):
+                link.waiter.wake()
+            else:
+                threading.Thread(
+                    target=self._run, args=(leader, lane), name="raftlog-producer", daemon=True
+                ).start()
 
+    # --- The thread of a link ---
 
-def _leave_all_to_parent() -> None:
-    # With gevent, a producer's thread is a greenlet, which survives the fork. It must neither use
-    # nor close the producer.
-    leak([each.detach() for each in _running])
-    _running.clear()
+    def _run(self, leader: Address, lane: int) -> None:
+        link = LeaderLink(self._session, leader)
+        with self._lock:
+            if self._links.setdefault((leader, lane), link) is not link:
+                return
+        backoff = Backoff(first_ms=20, max_ms=500)
+        while self._await_records(link, lane):
+            try:
+                self._send(link, lane)
+                backoff.reset()
+            except Exception as error:
+                link.close()
+                if not is_retriable(error, RETRIED_CODES):
+                    self._fail_route(link, lane, error)
+                self._settle(link, [UNANSWERED] * len(link.batches))
+                self.refresher.hurry()
+                time.sleep(backoff.next_pause_ms() / 1000)
+        link.close()
 
+    def _await_records(self, link: LeaderLink, lane: int) -> bool:
+        """Wait until the link has something to send. Return False if it is no longer needed."""
+        alive_s = link.used_s
+        while True:
+            now_s = monotonic_s()
+            with self._lock:
+                is_lane_busy = False
+                for queue, queue_lane in self._busy.items():
+                    if queue_lane == lane:
+                        if queue.ready(link.address, now_s):
+                            return True
+                        is_lane_busy = True
+                is_closed = self.refresher.is_closed and not is_lane_busy
+                if is_closed or now_s - link.used_s > UNUSED_S_MAX:
+                    del self._links[link.address, lane]
+                    return False
+            if now_s - alive_s >= KEEP_ALIVE_S:
+                link.keep_alive()
+                alive_s = now_s
+            link.waiter.block(RETRY_PAUSE_S if is_lane_busy else KEEP_ALIVE_S)
 
-@atexit.register
-def _close_all() -> None:
-    for producer in list(_running):
-        producer.close()
+    def _send(self, link: LeaderLink, lane: int) -> None:
+        # Connect first. If that hangs, the records remain free to go to a new leader.
+        link.connect()
+        with self._lock:
+            link.used_s = monotonic_s()
+            link.batches, without_id = self._take(link.address, lane, link.used_s)
+        if link.batches:
+            self._settle(link, link.produce())
+        for queue, old_id in without_id.items():
+            new_id = link.new_producer_id()
+            with self._lock:
+                if queue.producer_id == old_id:
+                    queue.producer_id = new_id
 
+    def _take(
+        self, leader: Address, lane: int, now_s: float
+    ) -> tuple[list[Batch], dict[TopicQueue, int | None]]:
+        """Return the batches of a request, and the queues whose producer id must be replaced."""
+        batches: list[Batch] = []
+        without_id = {}
+        size_bytes = 0
+        for queue, queue_lane in self._busy.items():
+            if queue_lane != lane:
+                continue
+            for partition, format in queue.ready(leader, now_s):
+                if format.acks == "all" and not partition.use_id(queue.producer_id):
+                    without_id[queue] = queue.producer_id
+                    continue
+                fits = size_bytes < REQUEST_BYTES
+                if not batches or (fits and format.acks == batches[0].format.acks):
+                    batches.append(partition.take(queue.topic, now_s))
+                    for piece in batches[-1].pieces:
+                        size_bytes += piece.size_bytes
+        return batches, without_id
 
-after_fork(_leave_all_to_parent)
+    def _settle(self, link: LeaderLink, answers: list[Answer]) -> None:
+        now_s = monotonic_s()
+        waiters = []
+        must_refresh = False
+        with self._lock:
+            for batch, (code, base_offset) in zip(link.batches, answers, strict=True):
+                queue, lane = self._queues[batch.topic.name]
+                queue.settle(batch, code, base_offset, now_s)
+                # A topic with further records is now last, so each one gets its turn.
+                if self._busy.pop(queue, None) is not None and queue.busy:
+                    self._busy[queue] = lane
+                must_refresh |= code in RETRIED_CODES or queue.topic is not batch.topic
+                waiters += [each.delivery.waiter for each in batch.pieces if each.delivery.is_done]
+            link.batches = ()
+        wake_all(waiters)
+        if must_refresh:
+            self.refresher.hurry()
+
+    def _fail_route(self, link: LeaderLink, lane: int, error: Exception) -> None:
+        """Fail the calls that need a link, after an error such as a refused login."""
+        with self._lock:
+            pieces = [
+                piece
+                for queue, queue_lane in self._busy.items()
+                for number, partition in queue.busy.items()
+                if queue_lane == lane and queue.leader_of(number) == link.address
+                for piece in partition.pieces
+            ]
+            for piece in pieces:
+                if isinstance(error, Refused):
+                    piece.delivery.errors.update(dict.fromkeys(piece.indexes, error.code))
+                piece.delivery.give_up(None if isinstance(error, Refused) else error)
+        wake_all(piece.delivery.waiter for piece in pieces)
+
+    # --- The thread of the refresher ---
+
+    def _busy_names(self) -> list[str]:
+        return [queue.topic.name for queue in self._busy.copy()]
+
+    def _learn(self, found: Mapping[str, Topic | ClientError], asked_s: float) -> None:
+        """Send the queued records to their current leaders, or fail them with their topic."""
+        now_s = monotonic_s()
+        for queue, lane in self._busy.copy().items():
+            with self._lock:
+                deliveries = queue.deliveries
+                outcome = found.get(queue.topic.name)
+                if isinstance(outcome, Topic):
+                    queue.update(outcome)
+                elif outcome is not None and queue.topic.limits_read_s <= asked_s:
+                    for delivery in deliveries:
+                        delivery.give_up(outcome)
+                queue.drop_ended(now_s)
+                partitions = list(queue.busy)
+                if not partitions:
+                    self._busy.pop(queue, None)
+            wake_all(each.waiter for each in deliveries if each.is_done)
+            self._wake_links(queue, lane, partitions)
+        self._leave_former_leaders(now_s)
+
+    def _leave_former_leaders(self, now_s: float) -> None:
+        """End the requests that wait for a broker whose machine may have vanished."""
+        with self._lock:
+            for link in self._links.values():
+                leaders = {
+                    self._queues[batch.topic.name][0].leader_of(batch.partition)
+                    for batch in link.batches
+                }
+                if leaders - {link.address, None} and now_s - link.used_s > FORMER_LEADER_S_MAX:
+                    link.abort()

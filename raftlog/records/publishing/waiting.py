@@ -6,13 +6,15 @@ The steps are coroutines that wait only through a `Waiter`. `Blocking` never sus
 
 from __future__ import annotations
 
+import math
 import threading
-import types
-from collections.abc import Callable, Coroutine, Generator, Iterable
+import time
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
 from raftlog.system.clocks import monotonic_s
+from raftlog.system.descriptors import after_fork
 
 if TYPE_CHECKING:
     import asyncio
@@ -20,6 +22,8 @@ if TYPE_CHECKING:
 SLICE_S: Final = 0.001  # A call computes this long before other tasks get their turn.
 # Each wait ends after this time. On Windows, Ctrl-C does not interrupt the wait for a lock.
 BLOCKED_S_MAX: Final = 1.0
+ALARM_STEP_S: Final = 0.05  # A wait in an event loop may end this late.
+ALARM_THREAD_S: Final = 2.0  # An idle program keeps the thread no longer.
 
 T = TypeVar("T")
 
@@ -35,20 +39,22 @@ class Blocking:
 
     async def wait(self, timeout_s: float = BLOCKED_S_MAX) -> None:
         """Wait for `wake_all`. This may return early, so the caller checks its condition again."""
-        self._signal.acquire(timeout=max(0, min(timeout_s, BLOCKED_S_MAX)))
+        self.block(min(timeout_s, BLOCKED_S_MAX))
+
+    def block(self, timeout_s: float) -> None:
+        self._signal.acquire(timeout=max(0, timeout_s))
 
     def wake(self) -> None:
-        with suppress(RuntimeError):  # The signal is set already.
+        try:  # noqa: SIM105 - `suppress` is slower, and each call passes here twice.
             self._signal.release()
+        except RuntimeError:  # The signal is set already.
+            pass
 
     def start(self, work: Callable[[], None]) -> None:
         work()
 
     async def give_way(self) -> None:
         """Do nothing: the system switches between threads."""
-
-    async def let_others_join(self) -> None:
-        """Do nothing: other threads join while this one waits."""
 
 
 class InLoop:
@@ -63,14 +69,12 @@ class InLoop:
 
     async def wait(self, timeout_s: float | None = None) -> None:
         self._signal = self.loop.create_future()
-        timer = None
-        if timeout_s is not None:
-            timer = self.loop.call_later(min(timeout_s, BLOCKED_S_MAX), self.wake)
         try:
+            if timeout_s is not None:
+                _alarms.set(self, monotonic_s() + timeout_s)
             await self._signal
         finally:
-            if timer is not None:
-                timer.cancel()
+            _alarms.due_s.pop(self, None)
         self._resumed_s = monotonic_s()
 
     def wake(self) -> None:
@@ -85,13 +89,41 @@ class InLoop:
             self.loop.call_soon(self.wake)
             await self.wait()
 
-    @types.coroutine
-    def let_others_join(self) -> Generator[None, None, None]:
-        """Let each ready task run once, like `asyncio.sleep(0)`."""
-        yield
-
 
 Waiter: TypeAlias = Blocking | InLoop
+
+
+class _Alarms:
+    """A thread that ends the waits in event loops.
+
+    A loop's own timers cost more, and never fire in a test that has stopped the clock.
+    """
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self.due_s: dict[InLoop, float] = {}
+        self._running_until_s = -math.inf
+
+    def set(self, waiter: InLoop, due_s: float) -> None:
+        self.due_s[waiter] = due_s
+        if monotonic_s() >= self._running_until_s:
+            until_s = monotonic_s() + ALARM_THREAD_S
+            threading.Thread(
+                target=self._run, args=(until_s,), name="raftlog-alarms", daemon=True
+            ).start()
+            self._running_until_s = until_s
+
+    def _run(self, until_s: float) -> None:
+        while (now_s := monotonic_s()) < until_s:
+            wake_all(waiter for waiter, due_s in self.due_s.copy().items() if due_s <= now_s)
+            time.sleep(ALARM_STEP_S)
+        wake_all(self.due_s.copy())  # The first that waits again starts the next thread.
+
+
+_alarms: Final = _Alarms()
+after_fork(_alarms.reset)
 
 
 def wake_all(waiters: Iterable[Waiter]) -> None:
@@ -131,4 +163,5 @@ def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
         return cast("T", end.value)
     finally:
         _blocked_threads.discard(thread_id)
+        steps.close()  # After Ctrl-C, they may not have begun.
     raise AssertionError("a blocking call was suspended")

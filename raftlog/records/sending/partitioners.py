@@ -5,6 +5,7 @@ Java's clients and librdkafka use different hashes, so one key gets different pa
 
 from __future__ import annotations
 
+import random
 import struct
 import zlib
 from collections.abc import Mapping
@@ -30,9 +31,8 @@ SPLIT_KEY_ADVICE: Final = (
     "--partition), and then its current value, if it has one"
 )
 
-# librdkafka usually chooses the partition of a record. The hashes in this module are for warnings,
-# and for jobs whose keys must stay in place when partitions are added.
-
+FNV_OFFSET: Final = 0x811C9DC5
+FNV_PRIME: Final = 0x01000193
 MURMUR_SEED: Final = 0x9747B28C
 MURMUR_FACTOR: Final = 0x5BD1E995
 WORD: Final = 2**32 - 1
@@ -77,6 +77,33 @@ def java_partition(key: bytes, partition_count: int) -> int:
         code = (code ^ int.from_bytes(rest, "little")) * MURMUR_FACTOR & WORD
     code = (code ^ code >> 13) * MURMUR_FACTOR & WORD
     return int((code ^ code >> 15) & WORD >> 1) % partition_count
+
+
+def _fnv1a_partition(key: bytes, partition_count: int) -> int:
+    code = FNV_OFFSET
+    for byte in key:
+        code = (code ^ byte) * FNV_PRIME & WORD
+    return min(code, 2**32 - code) % partition_count  # The absolute value of a signed number.
+
+
+_HASHES: Final = {
+    "consistent": librdkafka_partition,
+    "murmur2": java_partition,
+    "fnv1a": _fnv1a_partition,
+}
+_rng: Final = random.SystemRandom()  # It leaves the program's own sequence of numbers alone.
+
+
+def chosen_partition(key: bytes | None, partition_count: int, partitioner: str) -> int | None:
+    """Return the partition that one of OF_LIBRDKAFKA chooses, or None if any will do."""
+    if partition_count == 1:
+        return 0
+    if partitioner == "random":
+        return _rng.randrange(partition_count)
+    name, _, suffix = partitioner.partition("_")
+    if suffix and (key is None or (not key and name == "consistent")):
+        return None
+    return _HASHES[name](key or b"", partition_count)
 
 
 def partition_of(key: bytes, partition_count: int, partitioner: str) -> int | None:

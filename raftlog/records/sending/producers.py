@@ -1,14 +1,12 @@
-"""Creates the librdkafka producers that a `Sender` uses."""
+"""The settings of the librdkafka producers that a `Sender` uses."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.deadlines import limited
 from raftlog.client.session import Session
 
-from .ignored_properties import warn_for_producer
 from .partitioners import choose_partitioner
 
 if TYPE_CHECKING:
@@ -24,24 +22,21 @@ LINGER_MS: Final = 5
 BATCH_BYTES_DEFAULT: Final = 1_000_000  # librdkafka's batch.size.
 
 
-def open_producer(
+def settings_for(
     session: Session,
     *,
-    acks: str = "all",
-    compression: str = "none",
-    delivery_timeout_s: float = DELIVERY_TIMEOUT_S_DEFAULT,
-    transactional_id: str | None = None,
-    lingers: bool = True,
+    acks: str,
+    compression: str,
+    delivery_timeout_s: float,
+    transactional_id: str | None,
+    lingers: bool,
     batch_bytes_max: int,
-    overrides: Mapping[str, object] | None = None,
-    partitioner: str | None = None,
-    warn: Callable[[str], object] = lambda text: None,
-) -> Producer:
-    """Return a producer, which is idempotent if it waits for all replicas.
+    partitioner: str | None,
+) -> dict[str, Any]:
+    """Return the settings of a producer, which is idempotent if it waits for all replicas.
 
-    The producer creates no topics. `warn` gets the client properties that it ignores. Raises
-    ClientError. `batch_bytes_max` is the topic's max.message.bytes, or 0 if that is not known.
-    `overrides` are settings of librdkafka.
+    It creates no topics. `batch_bytes_max` is the topic's max.message.bytes, or 0 if that is not
+    known.
     """
     timeout_ms = int(delivery_timeout_s * 1000)
     settings: dict[str, Any] = {
@@ -59,9 +54,7 @@ def open_producer(
         settings["batch.size"] = batch_bytes_max
     if transactional_id is not None:
         settings |= {"transactional.id": transactional_id, "transaction.timeout.ms": timeout_ms}
-    warn_for_producer(session.properties, settings, warn)
-    settings.update(overrides or {})
-    return session.producer(**settings)
+    return settings
 
 
 def fitted_batch_bytes(size_bytes_max: int) -> int:

@@ -2,25 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import zlib
+from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import UUID
 
-from raftlog.admin.queries.partitions import Choice, choose_partitions
+from raftlog.admin.queries.partitions import Choice, choose_partitions, no_such_topic
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused
+from raftlog.client.known_brokers import Address
+from raftlog.client.lookups import addresses_in
 from raftlog.client.session import Session
 from raftlog.client.topic_changes import TopicChanges
 from raftlog.client.wire import WireClient
 from raftlog.codes import Code
+from raftlog.ids import NO_UUID
 from raftlog.records.delivery_problems import SIZE_MAX
 from raftlog.records.sending.file_check import Limits, is_larger, limits_in
 from raftlog.records.sending.producers import fitted_batch_bytes
-from raftlog.records.text.lines import ANY_PARTITION, Record
+from raftlog.records.text.lines import Record
 from raftlog.system.clocks import monotonic_s
 
-LAYOUT_KEPT_S: Final = 300.0  # Kafka's metadata.max.age.ms.
-CONNECTION_TRUSTED_S: Final = 0.1  # No cluster is replaced in less time.
+if TYPE_CHECKING:
+    from raftlog.protocol.messages import Fields
+
+UNUSED_S_MAX: Final = 300.0  # A topic is forgotten after this long without a call.
 # Settings rarely change, and a refusal makes a call read them again.
 LIMITS_KEPT_S: Final = 60.0
 TOPICS_MAX: Final = 10_000
@@ -29,7 +36,7 @@ TOPICS_MAX: Final = 10_000
 class Layout(NamedTuple):
     """A value that changes with a topic's id, partitions and leaders."""
 
-    topic_id: object
+    topic_id: UUID
     leader_epochs: dict[int, int]  # By partition.
 
 
@@ -39,27 +46,28 @@ class Topic(NamedTuple):
     layout: Layout
     limits: Limits
     limits_read_s: float
+    leaders: dict[int, Address]  # It lacks the partitions that are offline.
+    online: tuple[int, ...]  # The keys of `leaders`.
+    batch_bytes_max: int
 
-    @property
-    def batch_bytes_max(self) -> int:
-        return fitted_batch_bytes(self.limits.size_bytes_max)
+    def any_partition(self, seed: int) -> int:
+        """Return a partition that has a leader, if there is one."""
+        choices = self.online or range(self.limits.partition_count)
+        # Without the hash, a program that writes each second might always get the same one.
+        return choices[zlib.crc32(b"%d" % seed) % len(choices)]
 
-    def needs_current_layout(self, records: Sequence[Record]) -> bool:
-        """True if an outdated number of partitions could do harm that no retry repairs.
-
-        A broker accepts a key in the wrong partition. And if a recreated topic has fewer
-        partitions, it refuses only a part of a list, which would then be out of order.
-        """
-        may_be_split = len(records) > 1 and self.limits.partition_count > 1
-        for record in records:
-            if record.partition == ANY_PARTITION and (may_be_split or record.key is not None):
-                return True
-        return False
+    def continues(self, earlier: Topic) -> bool:
+        """False if the topic was deleted and created again, as far as the metadata shows that."""
+        if self is earlier:
+            return True
+        if NO_UUID in (self.layout.topic_id, earlier.layout.topic_id):  # Kafka before 2.8.
+            return self.limits.partition_count >= earlier.limits.partition_count
+        return self.layout.topic_id == earlier.layout.topic_id
 
     def refusal(self, record: Record, *, is_compressed: bool) -> Refused | None:
         """Return an error if the topic is certain to refuse the record."""
         limits = self.limits
-        if record.partition >= limits.partition_count:
+        if record.partition >= limits.partition_count and not record.is_copy:
             return Refused(
                 Code.UNKNOWN_TOPIC_OR_PARTITION,
                 f"no such partition in {self.name!r}: it has 0 to {limits.partition_count - 1}",
@@ -83,7 +91,7 @@ class _Known:
     topic: Topic
     asked_s: float
     connection: WireClient | None
-    connected_s: float  # When the connection was last seen open.
+    used_s: float
 
 
 class Topics:
@@ -93,45 +101,81 @@ class Topics:
         self._brokers = brokers
         self._known: dict[str, _Known] = {}
 
-    def kept(self, name: str, now_s: float, *, age_s_max: float = LAYOUT_KEPT_S) -> Topic | None:
-        """Return the last answer, unless there is a reason to doubt it. This never waits."""
+    def kept(self, name: str) -> Topic | None:
+        """Return the last answer, unless this process has changed a topic since. It never waits."""
         known = self._known.get(name)
-        if known is None or known.asked_s < max(now_s - age_s_max, TopicChanges.latest_s):
+        now_s = monotonic_s()
+        if known is None or known.asked_s < TopicChanges.latest_s:
             return None
-        if now_s - known.connected_s > CONNECTION_TRUSTED_S:
-            # After a disconnect, the cluster may be down, or another one may have its address.
-            if known.connection is None or not known.connection.is_ready():
-                return None
-            known.connected_s = now_s
+        if now_s - known.used_s > UNUSED_S_MAX:
+            return None
+        known.used_s = now_s
         return known.topic
+
+    def in_use(self) -> list[str]:
+        """Return the topics that `kept` may return, and that therefore need `refresh`."""
+        since_s = monotonic_s() - UNUSED_S_MAX
+        return [name for name, known in self._known.copy().items() if known.used_s >= since_s]
 
     def ask(self, name: str) -> Topic:
         """Return a topic with its current layout. Raises NotFound, ClientError."""
+        outcome = self._brokers.retry(lambda: self.refresh([name]))[name]
+        if isinstance(outcome, ClientError):
+            raise outcome
+        if known := self._known.get(name):
+            known.used_s = monotonic_s()
+        return outcome
+
+    def refresh(self, names: Collection[str]) -> dict[str, Topic | ClientError]:
+        """Return each topic, or why it can't be written. Raises ClientError."""
         now_s = monotonic_s()
-        try:
-            topic = self._describe(name, now_s)
-        except ClientError:
-            self.forget_limits(name)
-            raise
+        metadata = self._brokers.metadata(names)
+        outcomes: dict[str, Topic | ClientError] = {}
+        for found in metadata.topics:
+            try:
+                topic = outcomes[found.name] = self._describe(metadata, found, now_s)
+                self._keep(topic, now_s)
+            except Refused as error:
+                outcomes[found.name] = error
+                self._known.pop(found.name, None)
+        return outcomes
+
+    def _keep(self, topic: Topic, asked_s: float) -> None:
         if len(self._known) >= TOPICS_MAX:
             self._known.clear()
-        self._known[name] = _Known(topic, now_s, self._brokers.metadata_client, now_s)
-        return topic
+        known = self._known.get(topic.name)
+        if known is None or known.asked_s <= asked_s:
+            used_s = asked_s if known is None else known.used_s
+            self._known[topic.name] = _Known(topic, asked_s, self._brokers.metadata_client, used_s)
 
-    def _describe(self, name: str, now_s: float) -> Topic:
+    def _describe(self, metadata: Fields, found: Fields, now_s: float) -> Topic:
         brokers = self._brokers
-        metadata = brokers.retry(lambda: brokers.metadata([name]))
-        (found,) = metadata.topics
+        if not found.partitions:
+            choose_partitions(metadata, [Choice(found.name, None)])  # It raises the exact error.
+            raise no_such_topic(found.name)
         epochs = {each.partition_index: each.leader_epoch for each in found.partitions}
         layout = Layout(found.topic_id, epochs)
+        addresses = addresses_in(metadata)
+        leaders = {
+            each.partition_index: addresses[each.leader_id]
+            for each in found.partitions
+            if each.leader_id in addresses
+        }
 
-        known = self._known.get(name)
+        known = self._known.get(found.name)
         if known is not None and known.connection is brokers.metadata_client:
             since_s = max(now_s - LIMITS_KEPT_S, TopicChanges.latest_s)
-            if known.topic.layout == layout and known.topic.limits_read_s >= since_s:
+            is_same = known.topic.layout == layout and known.topic.leaders == leaders
+            if is_same and known.topic.limits_read_s >= since_s:
                 return known.topic
-        choose_partitions(metadata, [Choice(name, None)])
-        return Topic(name, brokers.live_session(), layout, limits_in(brokers, found), now_s)
+        session = brokers.live_session()
+        limits = limits_in(brokers, found)
+        batch_bytes_max = fitted_batch_bytes(limits.size_bytes_max)
+        return Topic(
+            found.name, session, layout, limits, now_s, leaders, tuple(leaders), batch_bytes_max
+        )
 
     def forget_limits(self, name: str) -> None:
-        self._known.pop(name, None)
+        """Let the next request read the topic's settings again."""
+        if known := self._known.get(name):
+            known.connection = None

@@ -81,6 +81,7 @@ class Record(NamedTuple):
     as_bytes: tuple[str, ...] = ()
     # Returns other schema ids and texts to try if the key or the value does not fit its schema.
     other_forms: Callable[[str], Iterable[tuple[Any, bytes]]] | None = None
+    is_copy: bool = False  # If the topic lacks its partition, its key chooses one.
 
 
 class Consumed(NamedTuple):

@@ -38,7 +38,7 @@ CONFIGS: Final = {
 class Writer:
     """Writes jobs to the waiting and due topics, for one thread.
 
-    After a ClientError, use a new writer: the next sequence numbers are unknown.
+    After a ClientError, use a new writer: the topics may have been deleted.
     """
 
     def __init__(self, brokers: Brokers, queue: Queue) -> None:

@@ -12,7 +12,7 @@ from raftlog.admin.queries.configs import TOPIC, Resource, config_values
 from raftlog.admin.queries.groups import commits_of
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.shares import ShareOffset
-from raftlog.client.errors import ClientError, NotAuthorized
+from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.skips import Skip, requested_skips
@@ -81,10 +81,13 @@ class OrderedGroup(GroupSetup):
             self.prepare_letter_topic(topic)
             self._refuse_unsuitable(topic)
             letters = PartitionClient(self._brokers, TopicPartition(topic, 0))
-        # After a failed write, the same producer's next letter could pass for a duplicate.
+        # After a refusal, the topic is checked again.
         self._letters = None
         try:
             letters.write([letter], Compression.NONE)
+        except Unreachable:
+            self._letters = letters  # Its producer id keeps a late letter from following others.
+            raise
         except NotAuthorized as error:
             # The broker's own error may name the cluster instead of the topic.
             advice = self._advice_to_allow("write", "--topic", topic)
