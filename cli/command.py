@@ -8,6 +8,7 @@ import os
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any, Final, TypeVar
 
 import typer
@@ -78,6 +79,29 @@ class Command(TyperCommand):
                 parameter.metavar = VALUE_NAMES.get(parameter.type.name)
             accept_plain_numbers(parameter)
         super().__init__(name, params=params, **settings)
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Tell the users of Kafka's scripts and of kcat that the topic is an argument."""
+        given = list(args)  # The parser empties the list.
+        try:
+            return super().parse_args(ctx, args)
+        except Exception as error:
+            # typer does not export the base class of its usage errors.
+            if hasattr(error, "format_message") and (hint := self._topic_hint(ctx, given)):
+                ctx.fail(hint)
+            raise
+
+    def _topic_hint(self, ctx: Any, args: list[str]) -> str | None:
+        first = next((each for each in self.params if isinstance(each, TyperArgument)), None)
+        has_option = any("--topic" in each.opts for each in self.params)
+        if first is None or "TOPIC" not in (first.metavar or "") or has_option:
+            return None
+        for word, following in pairwise([*args, "TOPIC"]):
+            option, _, attached = word.partition("=")
+            topic = attached or following
+            if option == "--topic" or (option == "-t" and not topic[:1].isdecimal()):
+                return f"Give the topic without {option}: {ctx.command_path} {topic}"
+        return None
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Write an argument as `TOPIC` in the usage line, where typer writes `{TOPIC}`."""

@@ -20,25 +20,40 @@ class Damaged(NotText):
     """Compressed data is wrong, not only cut short. Earlier lines may be wrong too."""
 
 
-def lines_in(source: BinaryIO, name: str, *, encoding: str | None = None) -> Iterator[bytes]:
+class _OtherKind(NotText):
+    """The file has a known format that is neither text nor compressed text."""
+
+
+def lines_in(
+    source: BinaryIO, name: str, *, encoding: str | None = None, advice: str = ""
+) -> Iterator[bytes]:
     """Return the lines of a stream that may be compressed, like `lines_of`.
 
-    The iterator raises NotText, also for files of other kinds.
+    The iterator raises NotText, also for files of other kinds. Their errors end with `advice`.
     """
     kind = kind_of(source.peek(START_BYTES)) if isinstance(source, io.BufferedReader) else None
     if kind is None:
         return lines_of(source, encoding=encoding)
-    return _decompressed(source, name, kind, encoding)
+    return _with_advice(_decompressed(source, name, kind, encoding), advice)
+
+
+def _with_advice(lines: Iterator[bytes], advice: str) -> Iterator[bytes]:
+    try:
+        yield from lines
+    except _OtherKind as error:
+        raise NotText(f"{error}; {advice}" if advice else str(error)) from None
 
 
 def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) -> Iterator[bytes]:
     if kind in (PARQUET, AVRO, ARROW):
-        raise NotText(
+        raise _OtherKind(
             f"{name} is {kind}, not text; `raftlog produce --file` reads it from a file, "
             "but not from a pipe"
         )
     if kind not in KINDS:
-        raise NotText(f"{name} is {kind}, not text; compressed text may be {READABLE}")
+        is_packed = kind.startswith("compressed") or kind.endswith("archive")
+        readable = f"; compressed text may be {READABLE}" if is_packed else ""
+        raise _OtherKind(f"{name} is {kind}, not text{readable}")
     import lzma
     import zipfile
     import zlib
@@ -49,7 +64,7 @@ def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) 
         with _content(source, kind, name) as content, io.BufferedReader(content) as text:
             inner = kind_of(text.peek(START_BYTES))
             if inner is not None:
-                raise NotText(
+                raise _OtherKind(
                     f"{name} is {kind}, and its content is {inner}, not text: unpack it first"
                 )
             yield from lines_of(text, encoding=encoding)
@@ -97,14 +112,14 @@ def _only_member(source: BinaryIO, name: str) -> Any:
     ]
     names = [member.filename for member in files]
     if "[Content_Types].xml" in names or "mimetype" in names:
-        raise NotText(f"{name} is an Excel, Word or OpenDocument file: save the table as CSV")
+        raise _OtherKind(f"{name} is an Excel, Word or OpenDocument file: save the table as CSV")
     if len(files) != 1:
-        raise NotText(
+        raise _OtherKind(
             f"{name} is a ZIP archive with {len(files)} files: unpack it, and give one file"
         )
     (file,) = files
     if file.flag_bits & 1:
-        raise NotText(f"{name} is a ZIP archive with a password: unpack it first")
+        raise _OtherKind(f"{name} is a ZIP archive with a password: unpack it first")
     return archive.open(file)
 
 

@@ -76,6 +76,7 @@ def register(app: typer.Typer) -> None:
         "produce orders --csv --key-field id --file orders.csv.gz",
         "produce orders --key-field id --file orders.parquet",
         "produce orders --key-field id --partitioner java --schema derive --file orders.arrow",
+        "produce photos --key 7 --whole --file photo.png",
         "consume orders --json | raftlog produce copy --json-lines",
         "produce orders --json-lines --file orders.json --rejects refused.json",
         "produce orders --transactional-id import-7 --file orders.txt",
@@ -97,6 +98,12 @@ def produce(
             ),
         ),
     ] = None,
+    whole: Annotated[
+        bool,
+        typer.Option(
+            "--whole", help="Send the whole input unchanged as one record, such as a picture."
+        ),
+    ] = False,
     encoding: Annotated[
         str | None,
         typer.Option(
@@ -294,7 +301,10 @@ def produce(
         has_rejects=rejects_file is not None,
     )
     options.check(session)
+    if whole and (encoding not in (None, AS_BYTES) or rejects_file is not None):
+        raise InvalidArgument("--whole excludes --encoding and --rejects, which are for lines")
     layout = Layout(
+        is_whole=whole,
         is_csv=csv,
         is_json_lines=json_lines,
         key=None if key is None else encode_argument(key),

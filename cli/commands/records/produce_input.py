@@ -15,7 +15,9 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.producing import ProduceOptions, with_original_topic
 from raftlog.records.schemas.declared_types import Declaration
 from raftlog.records.sending.file_check import NOTHING_SENT, Needs, is_regular, read_through
-from raftlog.records.text.input import Layout, lines_from, table_kind
+from raftlog.records.sending.producers import RECORD_BYTES_MAX
+from raftlog.records.text import hints
+from raftlog.records.text.input import Layout, lines_from, table_kind, whole_of
 from raftlog.records.text.lines import AS_BYTES, Record
 from raftlog.records.text.rejects import RefusedLines
 from raftlog.records.text.skipping import Skipping
@@ -48,7 +50,7 @@ class Input:
     skip: int
 
     def __post_init__(self) -> None:
-        self.is_interactive = self.is_stdin and sys.stdin.isatty()
+        self.is_interactive = self.is_stdin and sys.stdin.isatty() and not self.layout.is_whole
         self._name = "" if self.is_stdin else str(self.source.name)
         self.is_regular = is_regular(self.source)
         # True if the rows of a table name their partitions. `check` finds that out.
@@ -122,8 +124,16 @@ class Input:
 
     def _watched(self, records: Iterator[Record]) -> Iterator[Record]:
         for record in records:
+            if self._last is None:
+                self._warn_of_dump(record)
             self._last = record
             yield record
+
+    def _warn_of_dump(self, first: Record) -> None:
+        layout = self.layout
+        hint = hints.for_kcat_dump(first.value or b"", layout.spell)
+        if hint and not (layout.is_json_lines or layout.is_whole):
+            self._warn(f"each line of the input is sent as a value, but {hint}")
 
     def _watched_lines(self, lines: Iterator[bytes]) -> Iterator[bytes]:
         try:
@@ -151,7 +161,8 @@ class Input:
         return skipping.rest_of(self._all_records(skipping, is_check=is_check))
 
     def _all_records(self, rejects: RefusedLines | None, *, is_check: bool) -> Iterator[Record]:
-        kind = table_kind(self.source) if self.is_regular and self.encoding != AS_BYTES else None
+        is_verbatim = self.encoding == AS_BYTES or self.layout.is_whole
+        kind = table_kind(self.source) if self.is_regular and not is_verbatim else None
         if kind is not None:
             return self._records_of_table(kind, rejects, is_check=is_check)
         if str(self.schema) == DERIVE:
@@ -178,7 +189,9 @@ class Input:
 
     def _records_of_text(self, rejects: RefusedLines | None, *, is_check: bool) -> Iterator[Record]:
         lines: Iterator[bytes] = self.source
-        if not self.is_interactive:
+        if self.layout.is_whole:
+            lines = whole_of(self.source, RECORD_BYTES_MAX)
+        elif not self.is_interactive:
             name = "the input" if self.is_stdin else None
             lines = self._watched_lines(lines_from(self.source, self.encoding, name=name))
         records = self.layout.records(

@@ -10,13 +10,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raftlog.client.errors import InvalidArgument, file_error
+from raftlog.client.errors import ClientError, InvalidArgument, file_error
 from raftlog.text.compression import lines_in
 from raftlog.text.decimal_marks import COMMA, POINT
 from raftlog.text.file_kinds import ARROW, AVRO, PARQUET, kind_of
 from raftlog.text.spelling import Spelling, as_option
 from raftlog.text.table_layout import Options
 
+from . import hints
 from .lines import (
     ANY_PARTITION,
     AS_BYTES,
@@ -50,6 +51,7 @@ class Layout:
     partition: int | None  # None keeps the partition of a JSON line.
     tombstones: bool
     table: Options
+    is_whole: bool = False  # True if the input is one value, and has no lines.
     has_schema: bool = False  # True if the values will be encoded with a schema.
     spell: Spelling = as_option
 
@@ -67,6 +69,12 @@ class Layout:
             raise InvalidArgument(
                 f"{spell('csv')} excludes {spell('key_separator')}, {spell('json_lines')} and "
                 f"{spell('tombstones')}; {spell('key_field')} COLUMN chooses the key"
+            )
+        has_key_in_line = self.key_separator is not None or self.key_field is not None
+        if self.is_whole and (self.is_csv or self.is_json_lines or has_key_in_line):
+            raise InvalidArgument(
+                f"{spell('whole')} excludes {spell('csv')}, {spell('json_lines')}, "
+                f"{spell('key_separator')} and {spell('key_field')}; {spell('key')} gives the key"
             )
         if self.key_separator == b"":
             raise InvalidArgument(f"{spell('key_separator')} must not be empty")
@@ -97,7 +105,10 @@ class Layout:
         field = self.key_field
         headers = self.headers
         partition = ANY_PARTITION if self.partition is None else self.partition
-        if self.is_json_lines:
+        records: Iterator[Record]
+        if self.is_whole:
+            records = (Record(key, value, headers, partition) for value in lines)
+        elif self.is_json_lines:
             records = records_of_json(
                 lines, headers=headers, partition=self.partition, refuse=refuse, spell=self.spell
             )
@@ -195,6 +206,16 @@ def table_kind(source: BinaryIO) -> str | None:
     return kind if kind in (PARQUET, AVRO, ARROW) else None
 
 
+def whole_of(source: BinaryIO, size_bytes_max: int) -> Iterator[bytes]:
+    """Yield the input unchanged, as one value. Raises ClientError."""
+    value = source.read(size_bytes_max + 1)
+    if len(value) > size_bytes_max:
+        raise ClientError(
+            f"the input has more than {size_bytes_max:,} bytes, too many for a record"
+        )
+    yield value
+
+
 def lines_from(
     source: BinaryIO, encoding: str | None, *, name: str | None = None, spell: Spelling = as_option
 ) -> Iterator[bytes]:
@@ -211,4 +232,6 @@ def lines_from(
             f"{spell('encoding')} {encoding!r} is not known; use utf-8, utf-16, latin-1, "
             f"windows-1252, {AS_BYTES} or another name"
         ) from None
-    return lines_in(source, name or source.name, encoding=encoding)
+    return lines_in(
+        source, name or source.name, encoding=encoding, advice=hints.for_binary_file(spell)
+    )

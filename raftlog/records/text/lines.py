@@ -28,6 +28,7 @@ from raftlog.text.table_layout import Options, TableProblem
 from raftlog.text.tables import Table
 from raftlog.text.times import timestamp_of
 
+from . import hints
 from .rejects import RefusedLines, csv_line
 
 Headers: TypeAlias = list[tuple[str, bytes | None]]
@@ -215,6 +216,7 @@ def records_of_lines(
             elif line.strip():
                 separator = key_separator.decode(errors="replace")
                 reason = f"line {number} has no key separator {separator!r}"
+                reason += hints.for_missing_separator(separator, spell)
                 take_or_raise(refuse, line, ClientError(reason))
     except NotText as error:
         raise ClientError(str(error)) from None
@@ -435,7 +437,9 @@ def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
     unknown = next((name for name in fields if name not in RECORD_FIELDS), None)
     if unknown is not None:
         raise ValueError(
-            f"unknown field {unknown!r}; without {spell('json_lines')}, the whole line is the value"
+            hints.for_kcat_dump(line, spell)
+            or f"unknown field {unknown!r}; "
+            f"without {spell('json_lines')}, the whole line is the value"
         )
     if "value" not in fields and "value_base64" not in fields:
         raise ValueError(
