@@ -70,7 +70,7 @@ def _is_unlisted(session: Session, server: Address) -> bool:
             suppress(ClientError),
             WireClient(*witness, timeout_s=CHECK_TIMEOUT_S, login=session.login) as client,
         ):
-            cluster = _describe_cluster(client)
+            cluster = describe_cluster(client)
             if cluster.cluster_id == known.cluster_id:
                 return all((each.host, each.port) != server for each in cluster.brokers)
     return False
@@ -133,10 +133,10 @@ def _probe(
 
 def cluster_id_at(client: WireClient) -> str | None:
     """Return the id of a broker's cluster. Raises ClientError."""
-    return getattr(_describe_cluster(client), "cluster_id", None)
+    return getattr(describe_cluster(client), "cluster_id", None)
 
 
-def _describe_cluster(client: WireClient) -> Any:
+def describe_cluster(client: WireClient) -> Any:
     """Return a response with the cluster's id and its live brokers.
 
     raftlog's Metadata still lists a broker just after its fencing. Also, a broker that is cut off

@@ -27,7 +27,7 @@ from .known_brokers import Address, KnownBrokers
 from .progress import Status
 
 if TYPE_CHECKING:
-    from confluent_kafka import Consumer, Producer
+    from confluent_kafka import Consumer
 
     from .client_file import ClientFile
     from .login import ClientLogin
@@ -188,13 +188,6 @@ class Session:
             status.show(f"trying for {self.timeout_s:g} s to reach {tried} …")
             time.sleep(RETRY_PAUSE_S)
 
-    def producer(self, **settings: Any) -> Producer:
-        with needed_for("sending records"):
-            from confluent_kafka import Producer
-
-        self.reach()
-        return Producer(self._client_settings() | settings, logger=_silent_logger())
-
     def consumer(self, **settings: Any) -> Consumer:
         with needed_for("reading records"):
             from confluent_kafka import Consumer
@@ -207,9 +200,10 @@ class Session:
             "socket.timeout.ms": timeout_ms,
             "socket.connection.setup.timeout.ms": timeout_ms,
         }
-        return Consumer(self._client_settings() | failover | settings, logger=_silent_logger())
+        return Consumer(self.client_settings() | failover | settings, logger=silent_logger())
 
-    def _client_settings(self) -> dict[str, Any]:
+    def client_settings(self) -> dict[str, Any]:
+        """Return the settings that all librdkafka clients of this session have."""
         security = {} if self.login is None else self.login.librdkafka()
         return {
             "bootstrap.servers": servers_text(self.servers),
@@ -236,7 +230,7 @@ def _connection_reason(error: OSError) -> str:
     return "unknown host" if isinstance(error, socket.gaierror) else reason_of(error)
 
 
-def _silent_logger() -> logging.Logger:
+def silent_logger() -> logging.Logger:
     logger = logging.getLogger("raftlog.librdkafka")
     logger.propagate = False
     if not logger.handlers:

@@ -182,7 +182,7 @@ class WireClient:
 
     def abort(self) -> None:
         """End another thread's request, and discard what the server has not received of it."""
-        sockets.abort(self._socket.fileno())
+        sockets.with_descriptor(self._socket.fileno(), sockets.abort)
 
     def _in_turn(self, work: Callable[[], T]) -> T:
         """Run `work` when no other thread uses the connection. Raises NoAnswer at the deadline."""

@@ -25,7 +25,7 @@ from .sending.producers import has_topic
 from .sending.topics import Layout, Topic
 
 if TYPE_CHECKING:
-    from confluent_kafka import Producer
+    from raftlog.records.sending.connection_watch import WatchedProducer
 
 # A producer has threads and sockets for each broker, so further calls wait for their turn.
 PRODUCERS_MAX: Final = 4
@@ -36,7 +36,7 @@ IDLE_S_MAX: Final = 300.0  # The next call closes a producer that was not used f
 
 @dataclass
 class _Kept:
-    producer: Producer
+    producer: WatchedProducer
     settings: object
     layouts: dict[str, Layout] = field(default_factory=dict)  # The layout of each used topic.
     used_s: float = 0.0
@@ -90,7 +90,7 @@ class KeptProducers:
         options: ProduceOptions,
         *,
         warn: Callable[[str], None],
-    ) -> Iterator[Producer]:
+    ) -> Iterator[WatchedProducer]:
         """Yield a producer. It is not kept after a refusal, which librdkafka may remember."""
         topic = options.topic
         session = target.session
@@ -140,7 +140,7 @@ class KeptProducers:
         self._lock = threading.Condition()
 
 
-def _is_drained(producer: Producer) -> bool:
+def _is_drained(producer: WatchedProducer) -> bool:
     from confluent_kafka import KafkaException
 
     try:

@@ -24,13 +24,15 @@ from raftlog.text.spelling import Spelling, as_option
 from .delivery_problems import Refusal
 from .sending.ignored_properties import warn_for_producer
 from .sending.partitioners import choose_partitioner
-from .sending.producers import COMPRESSIONS, settings_for
+from .sending.producers import COMPRESSIONS, open_producer, settings_for
 from .sending.sender import Sender, TransactionalSender
 from .text.lines import Record
 from .text.rejects import RefusedLines, Rejects
 
 if TYPE_CHECKING:
-    from confluent_kafka import KafkaError, Producer
+    from confluent_kafka import KafkaError
+
+    from raftlog.records.sending.connection_watch import WatchedProducer
 
     from .schemas.registry import SchemaRegistry
 
@@ -128,11 +130,11 @@ class ProduceOptions:
         warn: Callable[[str], None],
         lingers: bool = True,
         batch_bytes_max: int,
-    ) -> Producer:
+    ) -> WatchedProducer:
         """Return a producer. `warn` gets the client properties that it ignores."""
         settings = self.settings(session, lingers=lingers, batch_bytes_max=batch_bytes_max)
         warn_for_producer(session.properties, settings, warn)
-        return session.producer(**settings)
+        return open_producer(session, settings)
 
     def settings(
         self, session: Session, *, lingers: bool = True, batch_bytes_max: int = 0
@@ -152,7 +154,7 @@ class ProduceOptions:
     def open_sender(
         self,
         session: Session,
-        producer: Producer,
+        producer: WatchedProducer,
         *,
         rejects: Rejects | None,
         warn: Callable[[str], None],

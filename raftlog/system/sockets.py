@@ -111,8 +111,16 @@ def forget_unsent(connection: socket.socket) -> None:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGERING)
 
 
-def abort(descriptor: int, *, peer: tuple[str, int] | None = None) -> None:
-    """End the waits of a connection's owner, whose `close` then discards the unsent data.
+def abort(connection: socket.socket) -> None:
+    """End the waits of a connection's owner, whose `close` then discards the unsent data."""
+    forget_unsent(connection)
+    connection.shutdown(socket.SHUT_RDWR)
+
+
+def with_descriptor(
+    descriptor: int, act: Callable[[socket.socket], None], *, peer: tuple[str, int] | None = None
+) -> None:
+    """Act on the socket of another thread or library.
 
     This does nothing if the socket is closed, or is not connected to the given `peer`.
     """
@@ -121,8 +129,7 @@ def abort(descriptor: int, *, peer: tuple[str, int] | None = None) -> None:
         connection: Any = _socket.socket(fileno=descriptor)
         try:
             if peer is None or connection.getpeername()[:2] == peer:
-                forget_unsent(connection)
-                connection.shutdown(socket.SHUT_RDWR)
+                act(connection)
         finally:
             connection.detach()
 

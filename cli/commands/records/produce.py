@@ -60,7 +60,9 @@ from .table_options import (
 from .typed_csv import declared_for_csv
 
 if TYPE_CHECKING:
-    from confluent_kafka import KafkaError, Producer
+    from confluent_kafka import KafkaError
+
+    from raftlog.records.sending.connection_watch import WatchedProducer
 
 # The values of --acks, and the same for `Admin.produce`.
 ACKS: Final[dict[str, str | int]] = {"0": 0, "1": 1, "all": "all", "-1": "all"}
@@ -368,7 +370,7 @@ def produce(
     return 0 if sender.is_complete else EXIT_FAILED
 
 
-def prepare(given: Input, rejects: Rejects | None) -> tuple[Producer, Iterator[Record]]:
+def prepare(given: Input, rejects: Rejects | None) -> tuple[WatchedProducer, Iterator[Record]]:
     """Check a regular file, create a missing topic, and return a producer and the records."""
     session = given.session
     options = given.options

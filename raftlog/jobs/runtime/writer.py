@@ -23,7 +23,13 @@ from raftlog.extras import needed_for
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.pipeline.problems import Cause
 from raftlog.records.delivery_problems import error_of_kind, why_refused
-from raftlog.records.sending.producers import LINGER_MS, QUEUE_KIB_MAX, RECORD_BYTES_MAX, has_topic
+from raftlog.records.sending.producers import (
+    LINGER_MS,
+    QUEUE_KIB_MAX,
+    RECORD_BYTES_MAX,
+    has_topic,
+    open_producer,
+)
 from raftlog.records.sending.transaction_calls import STEP_S, finish, kafka_error_of
 
 from .credentials import LibrdkafkaLogin
@@ -112,7 +118,7 @@ class TransactionalWriter:
             "on_delivery": self.on_delivery,
         }
         self._login = LibrdkafkaLogin(session)
-        self._producer = session.producer(**{**usual, **settings})
+        self._producer = open_producer(session, {**usual, **settings})
         with self._aborting():
             for topic in topics:
                 self.look_up(topic)
@@ -156,12 +162,18 @@ class TransactionalWriter:
             return consumer.consumer_group_metadata()
 
     def _finish(self, call: Callable[[float], object]) -> None:
+        self._watch_connections()  # `send_offsets_to_transaction` can outlast its timeout.
         finish(call, TRANSACTION_S_MAX, self._note_wait)
 
     def _note_wait(self, waited_s: float) -> None:
         # After any other change than a password, the wait times out, and a new writer follows.
         self._login.update(self._producer)
+        self._watch_connections()
         self._on_wait(waited_s)
+
+    def _watch_connections(self) -> None:
+        self._producer.poll(0)  # The watch needs librdkafka's log.
+        self._producer.watch.begin()
 
     @contextmanager
     def _aborting(self) -> Iterator[None]:
@@ -173,6 +185,8 @@ class TransactionalWriter:
             # If this fails, the next writer or the timeout ends the transaction.
             with suppress(KafkaException, SystemError):
                 self._producer.abort_transaction(ABORT_S_MAX)
+            if isinstance(error, SystemError) and isinstance(error.__cause__, KeyboardInterrupt):
+                raise error.__cause__ from None  # Ctrl-C has met a callback of librdkafka.
             if isinstance(error, BufferError):
                 problem = f"the records for {self._topic} are too large"
                 raise Refused(Code.MESSAGE_TOO_LARGE, problem) from None
@@ -181,6 +195,8 @@ class TransactionalWriter:
             is_refusal = self._refusals and not (cause.fatal() or _is_purge(self._refusals[0][1]))
             topic, cause = self._refusals[0] if is_refusal else (self._topic, cause)
             raise self._explained(topic, cause) from None
+        finally:
+            self._producer.watch.end()
 
     def _explained(self, topic: TopicName, error: KafkaError) -> ClientError:
         reason = error.str().rstrip(".")

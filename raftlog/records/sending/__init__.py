@@ -4,7 +4,8 @@ sender.py              sends records and counts the results, also in transaction
 file_check.py          reads a whole file before its first record is sent
 expiry.py              warns of records that are older than the retention, for all writers
 topics.py              what a writer knows of a topic, and which records it would refuse
-producers.py           the settings of librdkafka's producer
+producers.py           creates librdkafka's producer
+connection_watch.py    frees it from a broker whose machine has vanished
 transaction_calls.py   waits for its transaction calls, for mirrors and captures
 partitioners.py        how keys choose partitions
 source_partitions.py   gives a new topic the partitions that its records were read from

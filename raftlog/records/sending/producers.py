@@ -1,16 +1,20 @@
-"""The settings of the librdkafka producers that a `Sender` uses."""
+"""Creates the librdkafka producers that a `Sender` uses."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.deadlines import limited
-from raftlog.client.session import Session
+from raftlog.client.session import TIMEOUT_S_DEFAULT, Session, silent_logger
+from raftlog.extras import needed_for
 
 from .partitioners import choose_partitioner
 
 if TYPE_CHECKING:
     from confluent_kafka import Message, Producer
+
+    from .connection_watch import WatchedProducer
 
 ALL_REPLICAS: Final = ("all", "-1")  # Values of acks.
 COMPRESSIONS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -18,8 +22,23 @@ DELIVERY_TIMEOUT_S_DEFAULT: Final = 120.0  # Kafka's delivery.timeout.ms.
 RECORD_BYTES_MAX: Final = 100_000_000  # The limit that matters is the topic's max.message.bytes.
 # Records that are not acknowledged yet. The largest record must fit.
 QUEUE_KIB_MAX: Final = 128 * 1024
+SETUP_S_MAX: Final = 30.0  # librdkafka's default for opening a connection.
 LINGER_MS: Final = 5
 BATCH_BYTES_DEFAULT: Final = 1_000_000  # librdkafka's batch.size.
+
+
+def open_producer(session: Session, settings: Mapping[str, object]) -> WatchedProducer:
+    """Return a producer with these settings of librdkafka. Raises ClientError."""
+    with needed_for("sending records"):
+        from .connection_watch import WatchedProducer
+
+    session.reach()
+    # The watch can't reset a connection that is still being opened.
+    setup_s = min(max(session.timeout_s, TIMEOUT_S_DEFAULT), SETUP_S_MAX)
+    setup = {"socket.connection.setup.timeout.ms": round(1000 * setup_s)}
+    return WatchedProducer(
+        session, {**session.client_settings(), **setup, **settings}, silent_logger()
+    )
 
 
 def settings_for(

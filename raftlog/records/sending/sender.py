@@ -40,7 +40,9 @@ from raftlog.records.text.rejects import Rejects
 from raftlog.system.clocks import monotonic_s
 
 if TYPE_CHECKING:
-    from confluent_kafka import KafkaError, Message, Producer
+    from confluent_kafka import KafkaError, Message
+
+    from raftlog.records.sending.connection_watch import WatchedProducer
 
 # Records between two polls for delivery reports. Polling for each record would be slow.
 POLL_EVERY: Final = 200
@@ -61,7 +63,7 @@ class Sender:
     def __init__(
         self,
         session: Session,
-        producer: Producer,
+        producer: WatchedProducer,
         topic: str,
         *,
         acks: str = "all",
@@ -101,6 +103,7 @@ class Sender:
         self._rejects = rejects
         self._started_s = self._answered_s = monotonic_s()
         self._is_silence_explained = False
+        self._watched_s = self._started_s
         # The records of refused batches. They are sent again only if there is a rejects file.
         self._to_resend: deque[Record] = deque()
         self._is_resending = False
@@ -150,7 +153,9 @@ class Sender:
         if problem is not None and not isinstance(problem, Interrupted):
             problem = ClientError(f"{problem}; {self.outcome}")
         with until(self._deadline_s):
-            return self._end(problem)
+            problem = self._end(problem)
+        self._producer.watch.end()
+        return problem
 
     def _expire(self) -> None:
         """Fail all unacknowledged records, so that none is sent after the call has ended."""
@@ -158,6 +163,7 @@ class Sender:
 
         self._expiry = KafkaError(KafkaError._MSG_TIMED_OUT)
         self._producer.purge()
+        self._producer.watch.reset()
 
     def _enqueue_all(
         self,
@@ -170,12 +176,12 @@ class Sender:
         """Pass the records to librdkafka, at most `rate` in a second."""
         for record in self.interrupts.awaited(records):
             # A slow input may need hours for `poll_every` records.
-            self._explain_silence()
+            self._watch_silence()
             if self._has_timed_out:
                 raise ClientError("the cluster does not take the records")
             while rate is not None and (left_s := self.sent / rate - self.elapsed_s) > 0:
                 self._producer.poll(min(left_s, SHOW_EVERY_S))
-                self._explain_silence()
+                self._watch_silence()
                 refresh()
                 self.interrupts.check()
             self._send(record)
@@ -205,7 +211,7 @@ class Sender:
         """Wait briefly for acknowledgements, and return True if some are still missing."""
         from confluent_kafka import KafkaException
 
-        self._explain_silence()
+        self._watch_silence()
         try:
             return self._producer.flush(SHOW_EVERY_S) > 0
         except KafkaException as error:  # The cluster refuses the producer itself.
@@ -213,24 +219,30 @@ class Sender:
             self.failed = self.sent - self.acknowledged
             return False
 
-    def _explain_silence(self) -> None:
-        """Warn once, with the reason, if no acknowledgement has arrived for SILENCE_S_MAX."""
-        if monotonic_s() - self._answered_s <= SILENCE_S_MAX:
+    def _watch_silence(self) -> None:
+        """Watch for a vanished broker, and warn once if acknowledgements stay away."""
+        if monotonic_s() - self._watched_s < SHOW_EVERY_S:
             return
-        from confluent_kafka import KafkaException
-
-        # Nobody has read the delivery reports that arrived during a wait for input.
-        with suppress(KafkaException):  # The next call of the producer raises it again.
-            self._producer.poll(0)
-        is_silent = (
-            self.sent > self.acknowledged + self.failed
-            and monotonic_s() - self._answered_s > SILENCE_S_MAX
-        )
-        if is_silent and not self._is_silence_explained:
+        self._watch_connections()
+        is_waiting = self.sent > self.acknowledged + self.failed
+        silent_s = monotonic_s() - self._answered_s if is_waiting else 0
+        if silent_s > STEP_S_MAX and self._acks != "0":
+            # These records may time out, and must not arrive after those of the next producer.
+            self._producer.watch.forget_unsent()
+        if silent_s > SILENCE_S_MAX and not self._is_silence_explained:
             self._is_silence_explained = True
             with until(self._deadline_s):
                 reason = why_no_answer(self._session, self._topic) or "the reason is not known"
             self._warn(f"no acknowledgement for {SILENCE_S_MAX:.0f} s, still trying: {reason}")
+
+    def _watch_connections(self) -> None:
+        from confluent_kafka import KafkaException
+
+        self._watched_s = monotonic_s()
+        # Nobody has read the delivery reports and the log lines that arrived during a wait.
+        with suppress(KafkaException):  # The next call of the producer raises it again.
+            self._producer.poll(0)
+        self._producer.watch.begin()
 
     def _end(self, problem: ClientError | None) -> ClientError | None:
         """Finish after the last wait, and return the error that ends the sending, if any."""
@@ -291,7 +303,7 @@ class Sender:
                 self.sent += 1
                 return
             except BufferError:
-                self._explain_silence()
+                self._watch_silence()
                 self._producer.poll(SHOW_EVERY_S)
                 self.interrupts.check()
             except KafkaException as error:
@@ -431,7 +443,7 @@ class TransactionalSender(Sender):
     def __init__(
         self,
         session: Session,
-        producer: Producer,
+        producer: WatchedProducer,
         topic: str,
         *,
         size: int | None,
@@ -518,6 +530,7 @@ class TransactionalSender(Sender):
                 if not is_pending or monotonic_s() >= deadline_s:
                     step_name = step.__name__.replace("_", " ")
                     raise _refusal(cause, f"{step_name}: {cause.str()}") from None
+            self._watch_connections()
 
 
 def _refusal(error: KafkaError, text: str) -> ClientError:
