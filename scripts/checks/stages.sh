@@ -71,7 +71,7 @@ without_services() (
 install_system_packages() {
   local package missing=()
   for package in chromium collectd-core curl gcc git iproute2 libyajl2 maven mosquitto \
-    mosquitto-clients nftables pgbouncer postgresql python3-dev python3-venv systemd; do
+    jq mosquitto-clients nftables pgbouncer postgresql python3-dev python3-venv systemd; do
     dpkg -s "$package" 2>/dev/null | grep '^Status: .* installed' >/dev/null || missing+=("$package")
   done
   command -v javac >/dev/null || missing+=(default-jdk-headless)

@@ -40,14 +40,14 @@ def topic(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.parametrize(
     "start",
-    [PNG, b"\xff\xd8\xff\xe0", b"GIF89a\n\0", b"\0\0\0 ftypisom", b"%PDF-1.7", gzip.compress(PNG)],
+    [PNG, b"\xff\xd8\xff\n", b"GIF89a\n\0", b"\0\0\0 ftypisom", b"%PDF-1.7", gzip.compress(PNG)],
     ids=["png", "jpeg", "gif", "mp4", "pdf", "gzip"],
 )
 def test_a_binary_file_is_one_record_or_none(
     cluster: Cluster, topic: str, tmp_path: Path, start: bytes
 ) -> None:
     file = tmp_path / "photo"
-    file.write_bytes(start + b"\r\n\0\n")
+    file.write_bytes(start)
     command = ("produce", topic, "--key", "7", "--file", str(file))
     assert "--whole sends it as one record" in run_here(*command, status=1)[1]
     with Admin() as admin, pytest.raises(ClientError, match="read_bytes"):
@@ -95,4 +95,4 @@ def test_a_dump_of_kcat(cluster: Cluster, topic: str) -> None:
     run_here("produce", topic, "--json-lines", stdin=converted)
     first, second = cluster.records(topic)[2:]
     assert (first.key, first.value, list(first.headers)) == (b"k", b"v", [("h", b"1"), ("h", None)])
-    assert (second.key, second.value, second.timestamp_ms) == (None, None, 1790000000001)
+    assert (second.key, second.value, second.timestamp) == (None, None, 1790000000001)
