@@ -430,6 +430,7 @@ def build_batch(header: BatchHeader, content: bytes, *, compression: Compression
 
 # Nearly all lengths and deltas of records are varints of one byte.
 _SMALL_VARINTS: Final = tuple(bytes((number << 1,)) for number in range(64))
+_TWO_BYTES: Final = struct.Struct("BB")
 _NULL_LENGTH: Final = b"\x01"  # Zigzag of -1.
 
 
@@ -437,6 +438,8 @@ def varint(number: int) -> bytes:
     """Encode a signed varint (zigzag)."""
     if 0 <= number < 64:
         return _SMALL_VARINTS[number]
+    if 0 <= number < 8192:
+        return _TWO_BYTES.pack(number << 1 & 0x7F | 0x80, number >> 6)
     zigzag = (number << 1) if number >= 0 else (-number << 1) - 1
     out = bytearray()
     while zigzag > 0x7F:

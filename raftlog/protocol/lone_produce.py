@@ -1,6 +1,6 @@
 """A client's Produce request with one batch and acks=all, encoded by hand for speed.
 
-With the schemas, a call of `Admin.produce` with one record takes about a quarter more CPU time.
+With the schemas, a call of `Admin.produce` with one record makes about 50 more function calls.
 """
 
 from __future__ import annotations

@@ -235,6 +235,7 @@ def test_ctrl_c_anywhere_leaves_the_admin_usable(
     stored = numbers_in(cluster.records(topic))
     assert stored == sorted(set(stored))
     assert len(errors) > 100
+    assert len(admin.list_producers((topic, 0))) == 1
 
 
 @pytest.mark.long

@@ -15,8 +15,10 @@ a record. refresher.py keeps the metadata current.
 from __future__ import annotations
 
 import math
+import threading
 import weakref
 from collections.abc import Callable, Hashable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
@@ -37,10 +39,11 @@ from .delivery import TIMED_OUT, Delivery, Format
 from .lookups import Lookups, copy_of
 from .shared_producer import SharedProducer
 from .turns import Lines, Turn
-from .waiting import Waiter
+from .waiting import Waiter, may_block
 
 RECORDS_AT_ONCE: Final = 250  # A call checks or places this many before other tasks may run.
 RECENT_S: Final = 1.0  # How long calls share the cause of a refusal, or an answer about a topic.
+PROMPT_S: Final = 0.05
 SLOW_S: Final = 0.5  # A waiting call checks this often whether the cluster still answers.
 
 T = TypeVar("T")
@@ -88,10 +91,23 @@ class Publisher:
         return topic
 
     def topic_for_librdkafka(self, name: str) -> Topic:
-        """Return the kept topic, unless the cluster may be down. librdkafka would not say that."""
-        topic = self.topics.kept(name)
+        """Return the current topic if the cluster answers promptly, and otherwise the kept one.
+
+        Unlike the shared producer, librdkafka does not recover from outdated metadata.
+        """
+
+        def renew() -> None:
+            with suppress(ClientError):
+                self.topics.refresh([name])
+
         client = self.brokers.metadata_client
-        return topic if topic and client and client.seems_usable() else self.ask(name)
+        if not (self.topics.kept(name) and client and client.seems_usable() and may_block()):
+            return self.ask(name)
+        if not client.is_busy:
+            thread = threading.Thread(target=renew, name="raftlog-lookup", daemon=True)
+            thread.start()
+            thread.join(PROMPT_S)
+        return self.topics.kept(name) or self.ask(name)
 
     def style_of(self, options: ProduceOptions) -> tuple[Format, str]:
         """Return a call's format and partitioner. At first, warn of ignored client properties."""

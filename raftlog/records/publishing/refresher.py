@@ -6,6 +6,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from typing import Final
 
 from raftlog.client.deadlines import until
@@ -55,7 +56,8 @@ class Refresher:
 
     def start(self) -> None:
         if self._waiter is None:
-            threading.Thread(target=self._run, name="raftlog-metadata", daemon=True).start()
+            with suppress(RuntimeError):  # Python starts no thread while it exits.
+                threading.Thread(target=self._run, name="raftlog-metadata", daemon=True).start()
 
     def hurry(self) -> None:
         if waiter := self._waiter:

@@ -150,7 +150,9 @@ def may_block() -> bool:
     Python starts no thread while it exits. A signal's handler may have interrupted a call that
     does the work for others.
     """
-    return threading.get_ident() not in _blocked_threads and threading.main_thread().is_alive()
+    # Ctrl-C in `main_thread().is_alive()` would mark that thread as ended for good.
+    is_exiting = getattr(threading, "_SHUTTING_DOWN", False)
+    return not is_exiting and threading.get_ident() not in _blocked_threads
 
 
 def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
