@@ -18,6 +18,8 @@ def test_it_gives_only_known_settings(
 ) -> None:
     monkeypatch.setattr("confluent_kafka.libversion", lambda: version)
     monkeypatch.setattr(TransactionalWriter, "look_up", lambda *_: None)
-    session = MagicMock()
-    TransactionalWriter(session, "job", ["orders"])
-    assert session.producer.call_args.kwargs.get("metadata.recovery.strategy") == strategy
+    open_producer = MagicMock()
+    monkeypatch.setattr("raftlog.jobs.runtime.writer.open_producer", open_producer)
+    TransactionalWriter(MagicMock(), "job", ["orders"])
+    _, settings = open_producer.call_args.args
+    assert settings.get("metadata.recovery.strategy") == strategy
