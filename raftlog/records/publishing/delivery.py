@@ -84,8 +84,9 @@ class Delivery:
         size_bytes_max = self.topic.batch_bytes_max - BATCH_HEADER_BYTES
         latest = {piece.partition: piece for piece in self.pieces}
         sticky = None
+        records = self.records
         for index in indexes:
-            record = self.records[index]
+            record = records[index]
             partition = record.partition
             if partition == ANY_PARTITION or (partition >= count and record.is_copy):
                 chosen = chosen_partition(record.key, count, self.partitioner)

@@ -97,7 +97,10 @@ class LeaderLink:
         for topic in client.request(ApiKey.PRODUCE, request).responses:
             for result in topic.partition_responses:
                 offset = result.base_offset if result.base_offset >= 0 else None
-                answers[topic.name or topic.topic_id, result.index] = (result.error_code, offset)
+                answers[topic.name or topic.topic_id, result.index] = (
+                    int(result.error_code),
+                    offset,
+                )
         return [
             answers.get((each.topic.name, each.partition))
             or answers.get((each.topic.layout.topic_id, each.partition), UNANSWERED)

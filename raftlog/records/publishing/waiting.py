@@ -45,9 +45,10 @@ class Blocking:
         self._signal.acquire(timeout=max(0, timeout_s))
 
     def wake(self) -> None:
-        try:  # noqa: SIM105 - `suppress` is slower, and each call passes here twice.
-            self._signal.release()
-        except RuntimeError:  # The signal is set already.
+        try:
+            if self._signal.locked():
+                self._signal.release()
+        except RuntimeError:  # Another thread has just set the signal.
             pass
 
     def start(self, work: Callable[[], None]) -> None:
@@ -71,7 +72,7 @@ class InLoop:
         self._signal = self.loop.create_future()
         try:
             if timeout_s is not None:
-                _alarms.set(self, monotonic_s() + timeout_s)
+                _alarms.set(self, timeout_s)
             await self._signal
         finally:
             _alarms.due_s.pop(self, None)
@@ -106,10 +107,11 @@ class _Alarms:
         self.due_s: dict[InLoop, float] = {}
         self._running_until_s = -math.inf
 
-    def set(self, waiter: InLoop, due_s: float) -> None:
-        self.due_s[waiter] = due_s
+    def set(self, waiter: InLoop, timeout_s: float) -> None:
+        now_s = monotonic_s()
+        self.due_s[waiter] = now_s + timeout_s
         if monotonic_s() >= self._running_until_s:
-            until_s = monotonic_s() + ALARM_THREAD_S
+            until_s = now_s + ALARM_THREAD_S
             threading.Thread(
                 target=self._run, args=(until_s,), name="raftlog-alarms", daemon=True
             ).start()
