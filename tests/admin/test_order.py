@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import random
 import subprocess
@@ -235,6 +236,8 @@ def test_ctrl_c_anywhere_leaves_the_admin_usable(
     stored = numbers_in(cluster.records(topic))
     assert stored == sorted(set(stored))
     assert len(errors) > 100
+    errors.clear()
+    gc.collect()  # Their warnings belong to this test.
     assert len(admin.list_producers((topic, 0))) == 1
 
 
