@@ -36,7 +36,9 @@ def until(deadline_s: float) -> Iterator[None]:
 
 def limited(timeout_s: float) -> float:
     """Return the timeout, or the time until the deadline if that is shorter."""
-    return min(timeout_s, max(WAIT_S_MIN, _deadline_s.get() - monotonic_s()))
+    if (deadline_s := _deadline_s.get()) == math.inf:
+        return timeout_s
+    return min(timeout_s, max(WAIT_S_MIN, deadline_s - monotonic_s()))
 
 
 class TimeLimit:

@@ -360,6 +360,12 @@ class WireClient:
             rest = rest[self._wait(partial(self._call, self._socket.send, rest), deadline) :]
 
     def _read_frame(self, deadline: float) -> bytes:
+        if not self._read_ahead:
+            receive = partial(self._call, self._socket.recv, READ_BYTES_MIN)
+            start = self._wait(receive, deadline)
+            if 0 < int.from_bytes(start[:4]) == len(start) - 4:
+                return start[4:]  # It is exactly one response.
+            self._read_ahead = start
         (size,) = struct.unpack(">i", self._read(4, deadline))
         if not 0 < size <= RESPONSE_BYTES_MAX:
             raise ClientError(f"{self.address} does not speak Kafka's protocol")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator, Sequence
+from operator import attrgetter
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.environment import Buffer
@@ -431,6 +432,7 @@ def build_batch(header: BatchHeader, content: bytes, *, compression: Compression
 # Nearly all lengths and deltas of records are varints of one byte.
 _SMALL_VARINTS: Final = tuple(bytes((number << 1,)) for number in range(64))
 _TWO_BYTES: Final = struct.Struct("BB")
+_timestamp_of: Final = attrgetter("timestamp_ms")
 _NULL_LENGTH: Final = b"\x01"  # Zigzag of -1.
 
 
@@ -505,7 +507,7 @@ def encode_batch(
     )
     max_timestamp_ms = log_append_time_ms
     if max_timestamp_ms is None:
-        max_timestamp_ms = max(record.timestamp_ms for record in records)
+        max_timestamp_ms = max(map(_timestamp_of, records))
 
     # `build_batch` fills in the length and the CRC.
     header = BatchHeader(

@@ -11,6 +11,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 if sys.platform == "win32":
@@ -30,6 +31,9 @@ if sys.platform == "win32":
     def monotonic_ns() -> int:
         return _number_from(_kernel.QueryPerformanceCounter) * 1_000_000_000 // _TICKS_PER_S
 
+    def monotonic_s() -> float:
+        return monotonic_ns() / 1e9
+
     def wall_ns() -> int:
         return (_number_from(_kernel.GetSystemTimePreciseAsFileTime) - _UNIX_EPOCH_100_NS) * 100
 
@@ -37,6 +41,9 @@ else:
 
     def monotonic_ns() -> int:
         return time.clock_gettime_ns(time.CLOCK_MONOTONIC)
+
+    # It has no Python frame, because one call of `Admin.produce` reads the clock about 20 times.
+    monotonic_s: Final = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
     def wall_ns() -> int:
         if "time_machine" not in sys.modules:
@@ -51,10 +58,6 @@ else:
 
 def wall_ms() -> int:
     return wall_ns() // 1_000_000
-
-
-def monotonic_s() -> float:
-    return monotonic_ns() / 1e9
 
 
 @contextmanager

@@ -114,7 +114,8 @@ def costs_us(run: Callable[[int, int], None], publishers: int, node_pid: int) ->
 
 
 def rows_of(name: str, publishers: int) -> list[Measure]:
-    targets = ("≤ 2.5 times", "") if publishers == 1 else ("≤ 3 times", "≤ 1.5 times")
+    lone_target = "≤ 2.5 times" if name.endswith("key") else "≤ 2 times"
+    targets = (lone_target, "") if publishers == 1 else ("≤ 3 times", "≤ 1.5 times")
     client_target, node_target = ("", "") if name.startswith("confluent") else targets
     return [
         Measure(f"{name}, {publishers} at once: client's CPU", "µs", client_target),

@@ -82,7 +82,7 @@ class Delivery:
         """Choose the partitions of these records, and add them to `pieces`."""
         count = self.topic.limits.partition_count
         size_bytes_max = self.topic.batch_bytes_max - BATCH_HEADER_BYTES
-        latest = {piece.partition: piece for piece in self.pieces}
+        latest = {piece.partition: piece for piece in self.pieces} if self.pieces else {}
         sticky = None
         records = self.records
         for index in indexes:

@@ -79,14 +79,9 @@ class Conversion:
         if self._trace and _takes_trace(record):
             headers += self._trace
         timestamp_ms = record.timestamp_ms or lines.NOW
-        return lines.Record(
-            record.key,
-            record.value,
-            headers,
-            self._partition_of(record),
-            timestamp_ms,
-            is_copy=record.topic is not None,
-        )
+        partition = self._partition_of(record)
+        converted = lines.Record(record.key, record.value, headers, partition, timestamp_ms)
+        return converted if record.topic is None else converted._replace(is_copy=True)
 
     def _partition_of(self, record: Record) -> int:
         if record.partition is None:

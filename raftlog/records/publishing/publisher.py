@@ -239,10 +239,12 @@ class Call:
             timestamp_ms=wall_ms(),
             deadline_s=min(self.deadline_s, monotonic_s() + self.options.delivery_timeout_s),
         )
-        for start in range(0, len(records), RECORDS_AT_ONCE):
-            if start:
-                await self.waiter.give_way()
-            delivery.place(range(start, min(start + RECORDS_AT_ONCE, len(records))))
+        rest = range(len(records))
+        while len(rest) > RECORDS_AT_ONCE:
+            delivery.place(rest[:RECORDS_AT_ONCE])
+            rest = rest[RECORDS_AT_ONCE:]
+            await self.waiter.give_way()
+        delivery.place(rest)
         try:
             self._producer.submit(delivery)
             if turn is not None and is_last:

@@ -221,11 +221,12 @@ class TopicQueue:
 
     def add(self, delivery: Delivery) -> None:
         """Queue the pieces of a delivery."""
-        if delivery.topic is not self.topic:
+        is_current = delivery.topic is self.topic
+        if not is_current:
             self.update(delivery.topic)
         pieces = delivery.pieces
         delivery.pieces = []
-        if self._successor is None and not self.topic.continues(delivery.topic):
+        if not (is_current or self._successor or self.topic.continues(delivery.topic)):
             self._place_again(pieces)
         else:
             for piece in pieces:

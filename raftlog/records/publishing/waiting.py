@@ -39,10 +39,11 @@ class Blocking:
 
     async def wait(self, timeout_s: float = BLOCKED_S_MAX) -> None:
         """Wait for `wake_all`. This may return early, so the caller checks its condition again."""
-        self.block(min(timeout_s, BLOCKED_S_MAX))
+        if timeout_s > 0:
+            self._signal.acquire(True, min(timeout_s, BLOCKED_S_MAX))
 
     def block(self, timeout_s: float) -> None:
-        self._signal.acquire(timeout=max(0, timeout_s))
+        self._signal.acquire(True, timeout_s)
 
     def wake(self) -> None:
         try:
