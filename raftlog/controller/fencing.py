@@ -503,6 +503,8 @@ class Fencing:
         """
         live = self.live_brokers(image)
         own_id = self._settings.node_id
+        if own_id not in image.brokers:
+            return self._have_all_fallen_silent(image)
         # After a restart of the whole cluster, the other brokers may still be loading their logs.
         if own_id not in live or self._is_cluster_starting():
             return False
@@ -515,6 +517,16 @@ class Fencing:
             silent_ms < UNHEARD_GRACE_MS and self._owes_heartbeat(image.brokers[node_id])
             for node_id, silent_ms in self._silent_ms().items()
             if node_id in missing
+        )
+
+    def _have_all_fallen_silent(self, image: MetadataImage) -> bool:
+        """True if several brokers have reached this controller, and now only other voters do."""
+        unfenced = [broker for broker in image.brokers.values() if not broker.fenced]
+        return (
+            len(unfenced) > 1
+            and self._initial_image is None
+            and all(map(self._owes_heartbeat, unfenced))
+            and any(silent_ms < UNHEARD_GRACE_MS for silent_ms in self._silent_ms().values())
         )
 
     def _is_cluster_starting(self) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Any
+from typing import Any, Final
 
 from raftlog.config.node import Settings
 from raftlog.controller.decisions import Decisions
@@ -20,6 +20,9 @@ from raftlog.core.controller.sessions import timeout_ms_of
 from raftlog.environment import Clock
 from raftlog.errors import ErrorCode, NotController
 from raftlog.ids import NodeId, Offset
+
+# More brokers send more reports, and judging all of them takes longer.
+JUDGE_PAUSE_MS_PER_BROKER: Final = 3
 
 logger = logging.getLogger(__name__)
 
@@ -40,6 +43,7 @@ class BrokenLinks:
         """Forget all reports, because this controller becomes active."""
         self._reports = LinkReports()
         self._topology = Topology()
+        self._judge_due_ms = 0
         self._decided_offset: Offset = -1  # The metadata to which `_topology` was last applied.
         self._deciding: asyncio.Future[None] | None = None
 
@@ -60,13 +64,15 @@ class BrokenLinks:
             if not broker.fenced
         ]
         self._reports.note(broker.node_id, links, now_ms=now_ms)
-        topology = self._reports.judge(image, self._fencing.live_brokers(image), now_ms=now_ms)
-        self._avoid(topology, committed_offset)
+        if now_ms >= self._judge_due_ms:
+            self._judge_due_ms = now_ms + JUDGE_PAUSE_MS_PER_BROKER * len(image.brokers)
+            live = self._fencing.live_brokers(image)
+            self._avoid(self._reports.judge(image, live, now_ms=now_ms), committed_offset)
         return {
             "error_code": ErrorCode.none,
             "metadata_offset": committed_offset,
             "session_timeout_ms": timeout_ms_of(broker.features, self._settings),
-            "is_needed": any(broker.node_id not in link for link in topology.broken),
+            "is_needed": any(broker.node_id not in link for link in self._topology.broken),
         }
 
     def _avoid(self, topology: Topology, committed_offset: Offset) -> None:

@@ -545,7 +545,7 @@ class BrokerRole:
         self.replicas.missing.are_logs_compared = lambda: (
             ApiKey.RAFTLOG_REPORT_LOG_ENDS in self._lifecycle_channel.versions
         )
-        self.replicas.set_isolation_check(self.lifecycle.is_cut_off)
+        self.replicas.set_cut_off_check(self.lifecycle.is_cut_off)
         self.replicas.on_directory_failure = self.lifecycle.directory_failed
         self._dynamic.subscribe(self.lifecycle.reconfigure)
 

@@ -112,7 +112,7 @@ async def test_records_are_uploaded_when_their_long_transaction_ends(scene: Scen
     await scene.write(1)
     await until_archived(scene)
     producer = scene.transactional("import")
-    with mock.patch.object(transactional, "TIMEOUT_MS", 60_000):
+    with mock.patch.object(transactional.TransactionalProducer, "timeout_ms", 60_000):
         assert await producer.transact(write_slowly) == "ok"
     for _ in range(40):  # The next look at the partition comes within two seconds.
         assert not any("store" in each.meaning.split() for each in check_archive(facts(scene)))

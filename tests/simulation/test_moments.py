@@ -199,7 +199,9 @@ async def test_an_open_transaction_holds_the_moment_back_and_costs_other_topics_
 
     program = await with_work(scene, TIERED)
     producer = scene.transactional("slow")
-    with mock.patch("tests.simulation.cluster.transactional.TIMEOUT_MS", 60_000):
+    with mock.patch(
+        "tests.simulation.cluster.transactional.TransactionalProducer.timeout_ms", 60_000
+    ):
         assert await producer.transact(stay_open) == "ok"
     await asyncio.sleep(INTERVAL_S)
     assert at_once(report(scene.archive_manager(1))).moment_behind_ms == 0

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 from raftlog.broker.cluster.metadata import MetadataFollower
@@ -62,6 +62,11 @@ class BrokerChannels:
         self._is_closed = True
         for node_id in list(self._peers):
             self._drop(node_id)
+
+    @property
+    def used(self) -> Collection[NodeId]:
+        """The brokers to which there is, or should be, a connection."""
+        return self._peers.keys()
 
     def set_unreachable(self, node_ids: frozenset[NodeId]) -> None:
         """Let open and new requests to these brokers raise LinkBroken or PeerUnreachable."""

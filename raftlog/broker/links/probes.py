@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from raftlog.background import BackgroundTasks
@@ -73,6 +74,7 @@ class Prober:
         self._background.cancel()
         if self._peer is not None:
             self._peer.close()
+            self._peer = None
         self._idle_at_s = 0.0
 
     async def _probe(self, padding: bytes) -> None:
@@ -84,7 +86,7 @@ class Prober:
             )
         except PeerUnreachable as error:
             self._error = str(error)
-            self._link.is_refused = error.is_closed_by_peer
+            self._link.is_refused |= error.is_closed_by_peer
             return
         self._error = None
         self._link.note_progress()
@@ -100,4 +102,10 @@ class Prober:
                 timeout_ms=TIMEOUT_MS,
                 login=self._login,
             )
+            self._peer.on_close(partial(self._closed, self._peer))
         return self._peer
+
+    def _closed(self, peer: PeerConnection) -> None:
+        # A container loses its address when its process ends. So no later attempt is refused.
+        if peer is self._peer and not self._background.is_busy and self._error is None:
+            self._link.is_refused = True

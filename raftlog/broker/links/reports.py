@@ -9,7 +9,7 @@ from typing import Final
 from raftlog.background import OccasionalWork
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
-from raftlog.core.replication.links import Links
+from raftlog.core.replication.links import BrokerLinks
 from raftlog.errors import ApiError
 from raftlog.protocol.apis import ApiKey
 
@@ -23,7 +23,7 @@ class LinkReporter(OccasionalWork):
 
     def __init__(
         self,
-        links: Links,
+        links: BrokerLinks,
         hosted: HostedPartitions,
         controller: ControllerRequests,
         *,
@@ -45,7 +45,7 @@ class LinkReporter(OccasionalWork):
         if not self._is_supported():
             links.note_controller(metadata_offset=0, is_needed=False)
         elif (
-            links.successors
+            links.replacements
             or self._event_loop.time() >= self._due_s
             or any(link.is_suspect for link in links.by_peer.values())
         ):

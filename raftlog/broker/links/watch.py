@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from raftlog.background import BackgroundTasks, lasting
 from raftlog.broker.cluster.broker_channels import BrokerChannels
@@ -13,16 +14,19 @@ from raftlog.broker.links.probes import Prober
 from raftlog.broker.links.reports import LinkReporter
 from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.config.node import Settings
+from raftlog.core.metadata.entities import Broker
 from raftlog.core.metadata.features import PROBES_FEATURE
-from raftlog.core.replication.links import TICK_MS, Link, Links
+from raftlog.core.replication.links import TICK_MS, BrokerLinks, Link, neighbours_of
 from raftlog.environment import Environment
 from raftlog.ids import BrokerEpoch, NodeId
+
+NEW_LINKS_PER_TICK_MAX: Final = 4  # Each begins with a login.
 
 logger = logging.getLogger(__name__)
 
 
 class LinkWatch:
-    """Watches each unfenced broker that answers probes. The others keep Kafka's timeouts."""
+    """Watches unfenced brokers that answer probes. The others keep Kafka's timeouts."""
 
     def __init__(
         self,
@@ -49,12 +53,16 @@ class LinkWatch:
         self._channels = channels
         self._on_isolation = on_isolation
         # The controller's first response replaces this timeout.
-        self._links = Links(session_timeout_ms=settings.broker_session_timeout_ms)
+        self._links = BrokerLinks(
+            machine=settings.broker_machine or settings.node_id,
+            session_timeout_ms=settings.broker_session_timeout_ms,
+        )
         self._reporter = LinkReporter(
             self._links, replicas.partitions, controller, is_supported=takes_reports
         )
         self._probers: dict[NodeId, Prober] = {}
-        self._epochs: dict[NodeId, BrokerEpoch] = {}  # The registration of each watched broker.
+        self._epochs: dict[NodeId, BrokerEpoch] = {}  # The registration of each such broker.
+        self._neighbours: list[NodeId] = []
         self._broken: dict[NodeId, str] = {}
         self._background = BackgroundTasks()
 
@@ -94,27 +102,32 @@ class LinkWatch:
             and PROBES_FEATURE in broker.features
             and listener in broker.endpoints
         }
-        gone = [peer for peer, epoch in self._epochs.items() if epochs.get(peer) != epoch]
+        gone = [peer for peer in self._probers if epochs.get(peer) != self._epochs[peer]]
         self._epochs = epochs
         for peer in gone:
             self._probers.pop(peer).disconnect()
             del self._links.by_peer[peer]
             self._broken.pop(peer, None)
-        for peer in sorted(epochs.keys() - self._probers.keys()):
-            endpoint = image.brokers[peer].endpoints[listener]
-            self._add_link(peer, (endpoint.host, endpoint.port))
+
+        self._neighbours = neighbours_of(self._settings.node_id, epochs)
+        used = self._replicas.leaders.followed().union(*(each.used for each in self._channels))
+        wanted = epochs.keys() & used.union(self._neighbours)
+        for peer in sorted(wanted - self._probers.keys())[:NEW_LINKS_PER_TICK_MAX]:
+            self._add_link(image.brokers[peer])
         if gone:
             await self._replicas.lost_peers.stop_waiting_for(gone)
 
-    def _add_link(self, peer: NodeId, address: tuple[str, int]) -> None:
-        link = Link(lag_ms_max=self._settings.replica_lag_time_max_ms)
+    def _add_link(self, broker: Broker) -> None:
+        peer = broker.node_id
+        endpoint = broker.endpoints[self._settings.inter_broker_listener_name]
+        link = Link(machine=broker.machine, lag_ms_max=self._settings.replica_lag_time_max_ms)
         self._links.by_peer[peer] = link
         self._probers[peer] = Prober(
             self._environment.network,
             self._replicas.login,
             link,
             own_id=self._settings.node_id,
-            address=address,
+            address=(endpoint.host, endpoint.port),
             on_fenced=self._links.note_fenced,
         )
 
@@ -129,11 +142,11 @@ class LinkWatch:
         for peer, link in links.by_peer.items():
             prober = self._probers[peer]
             # Only a probe may end an isolation: a fetch does not say that this broker is fenced.
-            if leaders.check_progress(peer, TICK_MS) and not links.successors:
+            if leaders.check_progress(peer, TICK_MS) and not links.replacements:
                 link.note_progress()
             if is_controller_back and link.is_broken:
                 prober.disconnect()  # The link may be repaired, too. Do not wait for a timeout.
-            elif links.needs_probe(link) or prober.is_idle:
+            elif links.needs_probe(link, is_neighbour=peer in self._neighbours) or prober.is_idle:
                 prober.probe(
                     is_padded=peer in followed or link.is_suspect,
                     # A firewall may keep old connections, and block new ones.
@@ -163,10 +176,10 @@ class LinkWatch:
     async def _apply_isolation(self) -> None:
         links = self._links
         image = self._replicas.image
-        before = links.successors
+        before = links.replacements
         others = image.brokers.keys() - {self._settings.node_id}
         links.judge_isolation(metadata_offset=image.offset, others=others)
-        if links.successors == before:
+        if not links.replacements and not before:
             return
         if not before:
             logger.warning(
@@ -174,10 +187,11 @@ class LinkWatch:
                 "partitions: it refuses writes to those, and sends its clients away"
             )
             self._on_isolation(True)
-        elif not links.successors:
+        elif not links.replacements:
             logger.info("this broker is no longer isolated")
             self._on_isolation(False)
-        await self._replicas.lost_peers.suspend_leadership(links.successors)
+        # Repeat this in each tick, because metadata from before the cut may still change roles.
+        await self._replicas.lost_peers.suspend_leadership(links.replacements)
 
 
 def _log_repair(peer: NodeId, link: Link) -> None:

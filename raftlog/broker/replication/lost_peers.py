@@ -31,29 +31,32 @@ class LostPeers:
                     now_ms=self._clock.monotonic_ms(), brokers=self._hosted.image.brokers
                 )
 
-    async def suspend_leadership(self, successors: frozenset[NodeId]) -> None:
-        """Suspend the partitions that one of `successors` may lead by now, and resume the others.
+    async def suspend_leadership(self, replacements: frozenset[NodeId]) -> None:
+        """Suspend the partitions that one of `replacements` may lead by now, and resume the others.
 
         A suspended leader takes no writes and coordinates nothing. It still serves its followers,
         and the records that it has.
         """
-        self._hosted.is_isolated = bool(successors)
+        has_begun = bool(replacements) and not self._hosted.is_isolated
+        self._hosted.is_isolated = bool(replacements)
         async for partition in self._partitions():
             leading = partition.leading
             state = self._hosted.image.partition(partition.name)
             # If the image is ahead of the partition, the partition is about to get a new role.
             if leading is not None and state and state.leader_epoch == leading.leader_epoch:
-                may_be_deposed = not successors.isdisjoint((*leading.maximal_isr, *state.elr))
+                may_be_deposed = not replacements.isdisjoint((*leading.maximal_isr, *state.elr))
                 if may_be_deposed and not leading.is_suspended:
                     self._suspend(partition, leading)
                 elif leading.is_suspended and not may_be_deposed:
                     leading.is_suspended = False
                     self._roles.tell_listeners(partition, Change.ELECTED, False)
-            partition.wake_everybody()
+            elif has_begun:
+                partition.wake_everybody()  # Consumers must leave followers, too.
 
     def _suspend(self, partition: Partition, leading: LeaderState) -> None:
         leading.suspend(log_end_offset=partition.log.log_end_offset)
         partition.fail_waits(NotLeaderOrFollower(partition.why_suspended()))
+        partition.wake_everybody()
         self._roles.tell_listeners(partition, Change.FOLLOWS, True)
 
     async def _partitions(self) -> AsyncIterator[Partition]:

@@ -242,7 +242,7 @@ class ReplicaManager:
         """Use this broker epoch from now on."""
         self._hosted.own_broker_epoch = self._logs.log_trust.broker_epoch = broker_epoch
 
-    def set_isolation_check(self, is_cut_off: Callable[[], bool]) -> None:
+    def set_cut_off_check(self, is_cut_off: Callable[[], bool]) -> None:
         """Set the function that tells whether this broker is cut off from the controllers.
 
         While it returns True, an offset beyond the log end is not out of range, because a new

@@ -41,6 +41,10 @@ class ReportedLink(NamedTuple):
     silent_ms: int
     is_broken: bool
 
+    @property
+    def ends(self) -> tuple[NodeId, NodeId]:
+        return self.source, self.target
+
 
 class Liveness(NamedTuple):
     """What the heartbeats say about a broker whose last heartbeat is recent."""
@@ -93,7 +97,7 @@ class LinkReports:
         broken = [link for link in suspects if _is_confirmed(link, live)]
         demoted = self._choose_demoted(image, broken, suspects)
         self._demoted |= demoted
-        pairs = frozenset((link.source, link.target) for link in broken)
+        pairs = frozenset(link.ends for link in broken)
         return Topology(pairs, demoted, frozenset(live))
 
     def _choose_demoted(
@@ -101,13 +105,20 @@ class LinkReports:
     ) -> frozenset[NodeId]:
         """Return a few brokers that include an end of each broken link."""
         # The links of one faulty machine time out one after the other. So late ones count, too.
-        suspect_counts = Counter(end for link in suspects for end in (link.source, link.target))
+        suspect_counts = Counter(end for link in suspects for end in link.ends)
 
         def rank(node_id: NodeId) -> tuple[int, ...]:
             was_demoted = node_id in self._demoted
             return suspect_counts[node_id], was_demoted, -image.load(node_id).leading, node_id
 
-        return frozenset(max(link.source, link.target, key=rank) for link in broken)
+        demoted = set()
+        while broken:
+            worst = max({end for link in broken for end in link.ends}, key=rank)
+            demoted.add(worst)
+            explained = [link for link in suspects if worst in link.ends]
+            suspect_counts.subtract(end for link in explained for end in link.ends)
+            broken = [link for link in broken if worst not in link.ends]
+        return frozenset(demoted)
 
 
 def _is_confirmed(link: ReportedLink, live: Mapping[NodeId, Liveness]) -> bool:

@@ -5,16 +5,19 @@ response arrive. Bytes count, and not whole responses, so a saturated link is no
 bring nothing, the broker sends a probe on another connection. A probe needs no disk, so a slow
 flush on either side is not silence either.
 
-    working --(silent for 3 s)--> broken --(progress)--> on probation --> working
-
-The first failure has no probation, and each further one has a longer one.
+    late          silent for 1.5 s
+    broken        silent for 3 s
+    on probation  it works again, but has failed more than once; each failure doubles the time
+    unreliable    broken or on probation
+    suspect       late or unreliable
 
 The verdicts have three effects, and none of them commits a record or elects a leader:
 
-- The broker reports them to the controller, which moves leaders and shrinks ISRs. See
+- The broker reports suspect links to the controller, which moves leaders and shrinks ISRs. See
   core/controller/broken_links.py.
-- The broker does not rejoin ISRs over a link that is broken or on probation.
-- If the broker has lost the controller too, it is *isolated*, and sends its clients away.
+- The broker does not catch up over an unreliable link, unless an ISR needs it.
+- A broker without a controller is *cut off*. If it has lost the other brokers too, or they say
+  that it is fenced, it is *isolated*, and sends its clients away.
 
 Time passes only by `advance`. So a process that was paused blames no link for that pause.
 """
@@ -36,17 +39,28 @@ UNFETCHED_EXTRA_MS: Final = 1500
 FAILURES_MEMORY_MS: Final = 300_000  # Failures are forgotten after a link has worked this long.
 # A connection to a leader is replaced if a response is this late. The time doubles each time.
 STALLED_MS: Final = 2000
+STALLS_MEMORY_MS: Final = 60_000
+NEIGHBOURS_MAX: Final = 4
+
+
+def neighbours_of(own_id: NodeId, peers: Iterable[NodeId]) -> list[NodeId]:
+    """Return the peers that a broker watches even if it sends them nothing else.
+
+    In a small cluster these are all. In a large one, probes between all pairs would cost too much.
+    """
+    return sorted(peers, key=lambda peer: (peer < own_id, peer))[:NEIGHBOURS_MAX]
 
 
 class Link:
     """The link to one other broker."""
 
-    def __init__(self, *, lag_ms_max: int) -> None:
+    def __init__(self, *, machine: str | NodeId, lag_ms_max: int) -> None:
         """`lag_ms_max` is `replica.lag.time.max.ms`, which scales the probation."""
+        self.machine = machine  # The peer's.
         self._lag_ms_max = lag_ms_max
         self.silent_ms = 0
         self.is_broken = False
-        # True if the peer's machine has refused the last attempt. Its process is probably down.
+        # True if the peer's machine has refused or closed a connection since the last progress.
         self.is_refused = False
         self._was_heard = False
         self._failure_count = 0
@@ -95,15 +109,16 @@ class Link:
         return self.silent_ms >= LATE_MS or not self.is_reliable
 
 
-class Links:
+class BrokerLinks:
     """All links of one broker, and whether it is isolated."""
 
-    def __init__(self, *, session_timeout_ms: int) -> None:
+    def __init__(self, *, machine: str | NodeId, session_timeout_ms: int) -> None:
+        self._machine = machine
         self.by_peer: dict[NodeId, Link] = {}
         self.session_timeout_ms = session_timeout_ms
         # The brokers that may have taken over from this one without its knowledge. It is isolated
         # while there is one.
-        self.successors: frozenset[NodeId] = frozenset()
+        self.replacements: frozenset[NodeId] = frozenset()
         self.is_cut_off = False  # True while no controller answers its heartbeats.
         self._cut_off_ms = 0
         self._is_needed = False
@@ -123,9 +138,9 @@ class Links:
                 elapsed_ms, session_timeout_ms=self.session_timeout_ms, is_fetched=peer in followed
             )
 
-    def needs_probe(self, link: Link) -> bool:
+    def needs_probe(self, link: Link, *, is_neighbour: bool) -> bool:
         # Without a controller, only the responses to probes can say that this broker is fenced.
-        return self.is_cut_off or link.silent_ms >= PROBE_AFTER_MS
+        return (self.is_cut_off and is_neighbour) or link.silent_ms >= PROBE_AFTER_MS
 
     def note_fenced(self, metadata_offset: Offset) -> None:
         """Note that this broker is fenced in a peer's metadata, which ends at this offset."""
@@ -144,24 +159,38 @@ class Links:
         return frozenset(peer for peer, link in self.by_peer.items() if not link.is_reliable)
 
     def judge_isolation(self, *, metadata_offset: Offset, others: Iterable[NodeId]) -> None:
-        """Update `successors`. `metadata_offset` is the end of this broker's own metadata.
+        """Update `replacements`. `metadata_offset` is the end of this broker's own metadata.
 
         A broker that has lost only the controller is not isolated: the quorum may be down, and then
-        no leader can change. A peer that refuses connections is down, so it can't take over.
+        no leader can change.
         """
         if not self.is_cut_off:
             # Heartbeats can return before the metadata that names the new leaders.
-            if self._controller_offset is not None and metadata_offset >= self._controller_offset:
-                self.successors = frozenset()
+            offset = self._controller_offset
+            if offset is not None and metadata_offset >= max(offset, self._fenced_offset):
+                self.replacements = frozenset()
         elif metadata_offset < self._fenced_offset:
-            self.successors = frozenset(others)
+            self.replacements = frozenset(others)
         elif self._cut_off_ms >= self.session_timeout_ms // 2:
             # Being cut off begins only after about the first half of the session.
-            self.successors = frozenset(
-                peer
-                for peer, link in self.by_peer.items()
-                if link.silent_ms > self.session_timeout_ms and not link.is_refused
-            )
+            self.replacements = self._beyond_a_split(others)
+
+    def _beyond_a_split(self, others: Iterable[NodeId]) -> frozenset[NodeId]:
+        """Return the brokers out of reach, unless this one still reaches most running machines."""
+        silent_machines = set()
+        reached_machines = {self._machine}
+        out_of_reach = set(others)
+        for peer, link in self.by_peer.items():
+            if link.is_refused:  # The peer is down, so it can't take over.
+                out_of_reach.discard(peer)
+            elif link.silent_ms > self.session_timeout_ms:
+                silent_machines.add(link.machine)
+            else:
+                out_of_reach.discard(peer)
+                reached_machines.add(link.machine)
+        if len(reached_machines) > len(silent_machines):
+            return frozenset()
+        return frozenset(out_of_reach)
 
 
 class Stall:
@@ -174,15 +203,17 @@ class Stall:
         self._fetch_wait_ms = fetch_wait_ms
         self._patience_ms = STALLED_MS
         self._waited_ms = 0
+        self._fluent_ms = 0  # Since a response was last late.
 
     def advance(self, elapsed_ms: int, *, is_waiting: bool) -> bool:
         """Return True to reconnect. `is_waiting`: a fetch is open, and no byte has arrived."""
         self._waited_ms = self._waited_ms + elapsed_ms if is_waiting else 0
+        is_late = self._waited_ms >= self._fetch_wait_ms + STALLED_MS
+        self._fluent_ms = 0 if is_late else self._fluent_ms + elapsed_ms
+        if self._fluent_ms >= STALLS_MEMORY_MS:
+            self._patience_ms = STALLED_MS
         if self._waited_ms < self._fetch_wait_ms + self._patience_ms:
             return False
         self._waited_ms = 0
         self._patience_ms *= 2  # The leader's disk or the link may just be slow.
         return True
-
-    def note_response(self) -> None:
-        self._patience_ms = STALLED_MS

@@ -17,6 +17,16 @@ from raftlog.protocol.apis import ApiKey
 # Clients send these to any broker, and need one with a controller or with current metadata.
 LOOKUP_APIS: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR, ApiKey.INIT_PRODUCER_ID})
 LOOKUPS_MAX: Final = 16  # Different ones for each connection.
+LAST_RESPONSES_MS_MAX: Final = 500
+
+
+def send_away(connection: ServerConnection) -> None:
+    """Take no more requests, and close the connection once the earlier ones are answered.
+
+    A producer would repeat a write to an unreplicated partition if its response were lost.
+    """
+    connection.close_after(LAST_RESPONSES_MS_MAX)
+    asyncio.get_running_loop().call_soon(connection.finish)
 
 
 class StaleLookups:

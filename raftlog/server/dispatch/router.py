@@ -25,7 +25,7 @@ from raftlog.server.answers import Handler, RawHandler, error_fields
 from raftlog.server.authorization.needs import OPEN
 from raftlog.server.dispatch.api import ANY_VERSION, NO_VERSION, Api, Listeners
 from raftlog.server.dispatch.burst_limiter import BURST_LIMITED_APIS, BurstLimiter
-from raftlog.server.dispatch.isolation import StaleLookups
+from raftlog.server.dispatch.isolation import StaleLookups, send_away
 
 # Called before every handler. Raises ApiError to refuse the request. The handler checks the access
 # to single resources.
@@ -184,7 +184,7 @@ class Router:
         except ApiError as error:
             return self._refuse(context, body, error)
         if self.stale_lookups is not None and not self.stale_lookups.admit(context, body):
-            context.connection.close()
+            send_away(context.connection)
             return None
         if raw is not None:
             return raw(context, body)

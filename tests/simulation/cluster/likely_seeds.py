@@ -12,7 +12,6 @@ LIKELY_SEEDS = {
     "acknowledge-before-high-watermark": 2,
     "elect-from-outside-the-isr": 2,
     "alter-partition-admits-anybody": 2,
-    "open-transaction-inherited": 2,
     "decisions-outlive-acls": 2,
     "backoffs-do-not-grow": 3,
     "follower-without-producers": 2,

@@ -11,8 +11,7 @@ from raftlog.broker.replication.follower.followed_leaders import FollowedLeaders
 from raftlog.controller.fencing import Fencing
 from raftlog.core.controller.broken_links import LinkReports
 from raftlog.core.replication.leader import LeaderState
-from raftlog.core.replication.links import Link, Links
-from raftlog.network.peers import PeerUnreachable
+from raftlog.core.replication.links import BrokerLinks, Link
 from raftlog.server.dispatch.isolation import StaleLookups
 from tests.simulation.cluster import link_scenes as scenes
 from tests.simulation.cluster.link_runs import run_breakage
@@ -35,7 +34,7 @@ def unreachable_leader_returns() -> Any:
 
 @mutant("a broker ignores that a peer has seen it fenced", own_run=_breaking("controllers:ac,ca"))
 def fencing_by_hearsay_ignored() -> Any:
-    return mock.patch.object(Links, "note_fenced", lambda *_: None)
+    return mock.patch.object(BrokerLinks, "note_fenced", lambda *_: None)
 
 
 @mutant("an isolated leader takes writes", own_run=_breaking("both:ab,ba,ac,ca"))
@@ -65,7 +64,7 @@ def no_probation() -> Any:
 
 @mutant("a follower that flushes counts as silent", own_run=scenes.SlowFlushes.of_seed)
 def quiet_links_not_probed() -> Any:
-    return mock.patch.object(Links, "needs_probe", lambda *_: False)
+    return mock.patch.object(BrokerLinks, "needs_probe", lambda *_, **__: False)
 
 
 @mutant("probes are always small", own_run=scenes.LargePacketsLost.of_seed)
@@ -75,7 +74,8 @@ def probes_without_padding() -> Any:
 
 @mutant("a last survivor believes that it is cut off", own_run=scenes.LastSurvivor.of_seed)
 def refusal_taken_for_silence() -> Any:
-    return mock.patch.object(PeerUnreachable, "is_closed_by_peer", False)
+    never = property(lambda _: False, lambda *_: None)
+    return mock.patch.object(Link, "is_refused", never, create=True)
 
 
 @mutant("backlogs share a connection with other partitions", own_run=scenes.SlowCatchUp.of_seed)

@@ -98,6 +98,25 @@ class FiveNodes(Scene):
         await self._repair()
 
 
+class MinorityOfTwo(Scene):
+    """Two of five nodes still reach each other, and one fetches from the other."""
+
+    nodes = 5
+
+    async def _strike(self) -> None:
+        outward = [source + target for source in "ac" for target in "bde"]
+        self._block("both", [*outward, *(link[::-1] for link in outward)])
+        await asyncio.sleep(4)
+        isolated = [
+            role
+            for role, node_id in sorted(self._ids.items())
+            if self._cluster.nodes[node_id].broker.replicas.is_isolated
+        ]
+        if isolated != ["a", "c"]:
+            self._report("wrong side isolated", str(isolated))
+        self._cluster.network.heal()
+
+
 class LargePacketsLost(Scene):
     """Heartbeats and handshakes pass, but records do not."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from typing import Any
 from unittest import mock
@@ -13,6 +14,7 @@ from raftlog.controller import fencing
 from raftlog.core.controller import brokers, elections
 from raftlog.core.controller.patience import Patience
 from raftlog.core.metadata import records as r
+from raftlog.core.replication.leader import LeaderState
 from raftlog.network import connection_budget
 from raftlog.network.connection_budget import ConnectionBudget
 from raftlog.storage.directories import hung_disks
@@ -62,7 +64,11 @@ def resigned_follower_remembered() -> Any:
             for record in records
         ]
 
-    return around(brokers, "changes_of_resignation", wrong)
+    # The new leader epoch protects leaders of earlier releases, which forget nothing by themselves.
+    stack = contextlib.ExitStack()
+    stack.enter_context(around(brokers, "changes_of_resignation", wrong))
+    stack.enter_context(mock.patch.object(LeaderState, "forget_progress", lambda *_: None))
+    return stack
 
 
 @mutant("a broker does not fetch again when its disk is back", own_run=HungDiskRun.of_seed)

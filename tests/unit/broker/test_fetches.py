@@ -229,7 +229,7 @@ def test_an_isolated_leader_does_not_report_offset_out_of_range(tmp_path: pathli
             assert (
                 fetch_one(broker, CONSUMER, target(2)).error_code == ErrorCode.offset_out_of_range
             )
-            broker.manager.set_isolation_check(lambda: True)
+            broker.manager.set_cut_off_check(lambda: True)
             beyond = fetch_one(broker, CONSUMER, target(2))
             assert beyond.error_code == ErrorCode.not_leader_or_follower, (
                 "the isolated leader must not name itself as leader"

@@ -542,7 +542,7 @@ def test_an_isolated_leader_lets_a_batch_that_is_out_of_order_be_sent_elsewhere(
             wire = Wire(broker)
             wire.send(wire.produce({0: of(1, 0)}), wire.produce({0: of(1, 2)}))
             await until(lambda: len(wire.answers()) == 2)
-            broker.manager.set_isolation_check(lambda: True)
+            broker.manager.set_cut_off_check(lambda: True)
             wire.send(wire.produce({0: of(1, 2)}), wire.produce({0: of(1, 1)}))
             await until(lambda: len(wire.answers()) == 4)
             assert wire.answers() == [

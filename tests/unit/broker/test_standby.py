@@ -313,7 +313,7 @@ def test_tombstones_and_markers_stay_while_a_replica_may_lack_them(reason: str) 
             return [record.offset for record in decode_records(data) if record.offset < 3], markers
 
         if reason == "cut off":
-            manager.set_isolation_check(lambda: True)
+            manager.set_cut_off_check(lambda: True)
         else:
             one.controller.register(3, 1, epoch=3)
             one.controller.change(
@@ -329,7 +329,7 @@ def test_tombstones_and_markers_stay_while_a_replica_may_lack_them(reason: str) 
         assert await left() == ([1], 1)
         assert not await manager.cleaner.clean_dirtiest()
 
-        manager.set_isolation_check(lambda: False)
+        manager.set_cut_off_check(lambda: False)
         if reason != "cut off":
             one.controller.change(0, isr=(2, 1, 3))
         assert await manager.cleaner.clean_dirtiest(), "no new record is needed"

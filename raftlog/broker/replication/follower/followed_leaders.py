@@ -81,7 +81,7 @@ class FollowedLeaders:
         route = self._routes.get(partition)
         if partition in self._waiting:
             self.changed(partition)
-        elif route is None:
+        elif route is None or self._is_stopping(self._hosted.image):
             return
         elif has_left or self._must_wait(partition, route.leader):
             self._reroute(partition, is_behind=True)
@@ -95,12 +95,7 @@ class FollowedLeaders:
         changed = self._changed
         self._changed = {}
         changed.update(dict.fromkeys(self.first_loads.take_needed()))
-        own = image.brokers.get(self._hosted.node_id)
-        is_stopping = (
-            own is not None
-            and own.in_controlled_shutdown
-            and own.epoch == self._hosted.own_broker_epoch
-        )
+        is_stopping = self._is_stopping(image)
         for partition in changed:
             self._leave(partition)
             self.first_loads.note(partition)
@@ -121,6 +116,14 @@ class FollowedLeaders:
             ):
                 self._follow(partition, following, is_behind=not partition.is_in_isr)
         self._run_fetchers(image)
+
+    def _is_stopping(self, image: MetadataImage) -> bool:
+        own = image.brokers.get(self._hosted.node_id)
+        return (
+            own is not None
+            and own.in_controlled_shutdown
+            and own.epoch == self._hosted.own_broker_epoch
+        )
 
     def unreachable(self) -> dict[NodeId, str]:
         """Return the leaders from which this broker can't fetch, each with the last error."""
@@ -255,6 +258,5 @@ class FollowedLeaders:
             else:
                 fetcher.run(
                     image.address_of(route.leader, self._settings.inter_broker_listener_name),
-                    # Writes would wait for a login if a replica joined the ISR before that.
-                    stays_connected=route.leader in followed and not route.is_for_backlogs,
+                    stays_connected=route.leader in followed,
                 )

@@ -168,7 +168,7 @@ class FollowedPartition:
         count = 0 if early_acks is None else early_acks.truncate_to(end_offset)
         if count:
             logger.warning(
-                "%s: the truncation to offset %d drops %d records that were acknowledged with "
+                "%s: the truncation to offset %d drops %d records that were accepted with "
                 "acks=1, because the new leader lacks them. Use acks=all to prevent such losses",
                 self.partition.name,
                 end_offset,

@@ -147,8 +147,7 @@ class LeaderFetcher:
         self._is_stopped = False
         self._stays_connected = False
         self._stall = Stall(fetch_wait_ms=settings.replica_fetch_wait_max_ms)
-        self._has_response = False  # Since the last `check_progress`.
-        self._checked_active_at = 0.0  # The connection's `active_at` at that call.
+        self._checked_active_at = 0.0  # The connection's `active_at` at the last check.
         self._after_responses: list[Callable[[], None]] = []
 
     @property
@@ -194,14 +193,10 @@ class LeaderFetcher:
 
         Close the connection if it has stalled.
         """
-        has_progress = self._has_response
-        self._has_response = False
-        if has_progress:
-            self._stall.note_response()
         peer = self._peer
         if peer is None:
             return False
-        has_progress = has_progress or peer.active_at != self._checked_active_at
+        has_progress = peer.active_at != self._checked_active_at
         self._checked_active_at = peer.active_at
         if self._stall.advance(elapsed_ms, is_waiting=self._in_flight > 0 and not has_progress):
             logger.info("node %d does not answer a fetch: connecting again", self._leader)
@@ -239,7 +234,7 @@ class LeaderFetcher:
     def run(self, endpoint: tuple[str, int] | None, *, stays_connected: bool = False) -> None:
         """Fetch from `endpoint`. If it is None, wait until the leader's address is known.
 
-        With `stays_connected`, keep a connection ready although there is no partition yet.
+        With `stays_connected`, keep the connection although there is no partition.
         """
         if stays_connected and not self._stays_connected:
             self._due.set()
@@ -298,7 +293,9 @@ class LeaderFetcher:
             await self._due.wait()
 
     def _lacks_connection(self) -> bool:
-        return self._stays_connected and (self._peer is None or self._peer.closed)
+        """True to connect ahead: writes must not wait for a login when a replica joins the ISR."""
+        is_wanted = self._stays_connected and not self._is_for_backlogs
+        return is_wanted and (self._peer is None or self._peer.closed)
 
     def _has_due(self) -> bool:
         now = self._event_loop.time()
@@ -439,7 +436,6 @@ class LeaderFetcher:
         if isinstance(response, PeerUnreachable):
             error = response
         else:
-            self._has_response = True
             try:
                 self._apply_response(session, epoch, parse_fetch_response(response))
                 self.unreachable = None

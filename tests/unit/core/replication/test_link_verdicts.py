@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 
 from raftlog.core.replication.early_acks import EarlyAcks
-from raftlog.core.replication.links import TICK_MS, Link, Links, Stall
+from raftlog.core.replication.links import TICK_MS, BrokerLinks, Link, Stall, neighbours_of
 
 
 def connected(session_timeout_ms=2000):
-    links = Links(session_timeout_ms=session_timeout_ms)
+    links = BrokerLinks(machine=1, session_timeout_ms=session_timeout_ms)
     for peer in (2, 3):
-        links.by_peer[peer] = Link(lag_ms_max=30_000)
+        links.by_peer[peer] = Link(machine=peer, lag_ms_max=30_000)
         links.by_peer[peer].note_progress()
     return links
 
@@ -33,7 +33,7 @@ def test_a_silent_link_breaks(session_ms, peer, limit_ms):
     assert peer not in links.unreliable_leaders()
     wait(links, TICK_MS)
     assert peer in links.unreliable_leaders()
-    assert not links.successors
+    assert not links.replacements
 
 
 def test_the_probation_grows_and_is_forgotten():
@@ -51,24 +51,34 @@ def test_the_probation_grows_and_is_forgotten():
 def test_an_isolation_lasts_until_the_metadata_is_current():
     links = connected()
     wait(links, 10_000, heard=(2, 3), is_cut_off=True)
-    assert not links.successors
+    assert not links.replacements
     wait(links, 2500, is_cut_off=True)
-    assert links.successors == {2, 3}
+    assert links.replacements == {2, 3}
 
     wait(links, 1000, heard=(2, 3))
     links.note_controller(metadata_offset=20, is_needed=False)
     wait(links, 1000, heard=(2, 3), offset=19)
-    assert links.successors == {2, 3}
+    assert links.replacements == {2, 3}
     wait(links, TICK_MS, offset=20)
-    assert not links.successors
+    assert not links.replacements
 
 
-@pytest.mark.parametrize(("peer_offset", "successors"), [(9, set()), (11, {2, 3})])
-def test_only_newer_metadata_of_a_peer_counts(peer_offset, successors):
+@pytest.mark.parametrize(("peer_offset", "replacements"), [(9, set()), (11, {2, 3})])
+def test_only_newer_metadata_of_a_peer_counts(peer_offset, replacements):
     links = connected()
     links.note_fenced(peer_offset)
     wait(links, TICK_MS, heard=(2, 3), is_cut_off=True)
-    assert links.successors == successors
+    assert links.replacements == replacements
+
+
+def test_one_silent_machine_of_three_isolates_nobody():
+    links = connected()
+    wait(links, 10_000, heard=(2,), is_cut_off=True)
+    assert not links.replacements
+
+
+def test_a_large_cluster_does_not_probe_all_pairs():
+    assert neighbours_of(298, set(range(1, 301)) - {298}) == [299, 300, 1, 2]
 
 
 def test_each_stalled_connection_gets_more_time():
