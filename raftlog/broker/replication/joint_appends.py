@@ -61,6 +61,9 @@ class Sender(Protocol):
     def failed(self, error: Exception) -> None:
         """The batch was not appended, or not acknowledged in time."""
 
+    def timeout_left_ms(self, timeout_ms: int) -> int:
+        """Return how much longer the overdue batch may wait for its acks."""
+
 
 class JointAppends:
     """The batches that have arrived for all partitions since the last `append`.
@@ -288,7 +291,22 @@ class Gathered:
             if required_acks == -1:
                 partition.gathered_end_offset = last_offset + 1
             on_end = partial(_finish, waits, log_start_offset)
-            partition.after_acks(appended, required_acks, timeout_ms, on_end)
+            on_due = partial(_fail_overdue, waits)
+            partition.after_acks(appended, required_acks, timeout_ms, on_end, on_due)
+
+
+def _fail_overdue(waits: list[tuple[Sender, Offset]], error: ApiError, timeout_ms: int) -> int:
+    """Fail and remove the senders whose time is over. Return the time until the next one's is."""
+    times_ms = []
+    remaining = []
+    for sender, offset in waits:
+        if left_ms := sender.timeout_left_ms(timeout_ms):
+            times_ms.append(left_ms)
+            remaining.append((sender, offset))
+        else:
+            asyncio.get_running_loop().call_soon(sender.failed, error)
+    waits[:] = remaining
+    return min(times_ms, default=0)
 
 
 def _finish(

@@ -37,7 +37,7 @@ from raftlog.broker.replication.partitions.archive_interface import (
 )
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Change, Partition
-from raftlog.broker.replication.partitions.purgatory import FetchPurgatory
+from raftlog.broker.replication.partitions.purgatory import FetchPurgatory, OnDue
 from raftlog.broker.replication.partitions.reads import (
     EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS,
     LATEST_TIERED_TIMESTAMP_MS,
@@ -433,6 +433,7 @@ class ReplicaManager:
         timeout_ms: int,
         internal: bool = False,
         verification: Verification | None = None,
+        on_due: OnDue | None = None,
     ) -> Appended | asyncio.Future[Appended]:
         """Append batches as the leader. A client's batches must have passed `admit`.
 
@@ -480,10 +481,10 @@ class ReplicaManager:
                 ) from error
             raise
         if acks == 1 and appended.end_offset > hosted.log.settled_offset:
-            return hosted.wait_for_acks(appended, acks=1, timeout_ms=timeout_ms)
+            return hosted.wait_for_acks(appended, acks=1, timeout_ms=timeout_ms, on_due=on_due)
         if acks != -1 or appended.last_offset < hosted.high_watermark:
             return appended
-        return hosted.wait_for_acks(appended, timeout_ms=timeout_ms)
+        return hosted.wait_for_acks(appended, timeout_ms=timeout_ms, on_due=on_due)
 
     def append_mirrored(
         self, partition: TopicPartition, records: Buffer, *, timeout_ms: int

@@ -172,7 +172,11 @@ class ProduceHandler:
                             continue
                         batch = batch.batch
                     appended = self._replicas.append(
-                        name, batch, acks=request.acks, timeout_ms=request.timeout_ms
+                        name,
+                        batch,
+                        acks=request.acks,
+                        timeout_ms=request.timeout_ms,
+                        on_due=context.extend_timeout,
                     )
                 except InvalidTxnState:
                     # The producer has no open transaction in the partition yet. The batch is
@@ -303,6 +307,7 @@ class ProduceHandler:
                     acks=request.acks,
                     timeout_ms=request.timeout_ms,
                     verification=verification,
+                    on_due=context.extend_timeout,
                 )
             except Exception as error:
                 outcomes[index] = self.refused(name.topic, name.partition, error)

@@ -170,6 +170,9 @@ class FastPathBatch:
     def failed(self, error: Exception) -> None:
         self._end((self._index, error))
 
+    def timeout_left_ms(self, timeout_ms: int) -> int:
+        return self._request.timeout_left_ms(timeout_ms)
+
     def _end(self, outcome: _Outcome) -> None:
         outcomes = self._outcomes
         last = self._request.last

@@ -203,7 +203,9 @@ def _without(**guards: bool) -> contextlib.AbstractContextManager[Any]:
 
 @mutant("acks=all is answered before the high watermark has passed the batch")
 def acknowledge_before_high_watermark() -> Any:
-    def wrong(self: Partition, appended: Any, acks: int, timeout_ms: int, on_end: Any) -> None:
+    def wrong(
+        self: Partition, appended: Any, acks: int, timeout_ms: int, on_end: Any, *_: Any
+    ) -> None:
         on_end(None)
 
     return mock.patch.object(Partition, "after_acks", wrong)

@@ -687,3 +687,17 @@ def test_a_port_in_use_gives_one_clear_error(run: Any) -> None:
                 await second.start()
 
     run(main())
+
+
+def test_requests_are_taken_behind_a_long_wait_that_is_no_write(run: Any) -> None:
+    async def main() -> None:
+        async with serving(lambda *_: asyncio.get_running_loop().create_future()) as server:
+            _, writer = await server.connect()
+            writer.write(request(1))
+            await until(lambda: len(server.contexts) == 1)
+            await asyncio.sleep(2 * connection.STALL_S_MIN)
+            writer.write(request(2))
+            await until(lambda: len(server.contexts) == 2)
+            writer.close()
+
+    run(main())

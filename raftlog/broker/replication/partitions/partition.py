@@ -19,6 +19,7 @@ from raftlog.broker.replication.partitions.purgatory import (
     CommittedBytes,
     FetchPurgatory,
     MarkWaits,
+    OnDue,
     OnEnd,
     Waiter,
     Waits,
@@ -553,23 +554,30 @@ class Partition:
         elif not self.log.is_settled:
             self._on_unsettled(self)
 
-    def after_acks(self, appended: Appended, acks: int, timeout_ms: int, on_end: OnEnd) -> None:
+    def after_acks(
+        self,
+        appended: Appended,
+        acks: int,
+        timeout_ms: int,
+        on_end: OnEnd,
+        on_due: OnDue | None = None,
+    ) -> None:
         """Call `on_end` when `appended` is on disk (acks=1), or committed (acks=-1).
 
         See `MarkWaits.add`.
         """
         end_offset = appended.last_offset + 1
         if acks == 1:
-            self.disk_waits.add(end_offset, timeout_ms, on_end)
+            self.disk_waits.add(end_offset, timeout_ms, on_end, None, on_due)
         else:
-            self.ack_waits.add(end_offset, timeout_ms, on_end, self.has_enough_replicas)
+            self.ack_waits.add(end_offset, timeout_ms, on_end, self.has_enough_replicas, on_due)
 
     def wait_for_acks(
-        self, appended: Appended, *, acks: int = -1, timeout_ms: int
+        self, appended: Appended, *, acks: int = -1, timeout_ms: int, on_due: OnDue | None = None
     ) -> asyncio.Future[Appended]:
         """Like `after_acks`, but return a future that gets `appended` or the error."""
         future, on_end = future_of(appended)
-        self.after_acks(appended, acks, timeout_ms, on_end)
+        self.after_acks(appended, acks, timeout_ms, on_end, on_due)
         return future
 
     def synced(self, *, now_ms: int, brokers: Brokers) -> None:

@@ -48,6 +48,9 @@ OnEnd: TypeAlias = Callable[[ApiError | None], None]
 It may run in the middle of a change of the partition, so it must not use the partition.
 """
 
+OnDue: TypeAlias = Callable[[ApiError, int], int]
+"""Gets the error and the timeout of an overdue wait, and returns by how many ms to extend it."""
+
 
 class MarkWaits:
     """Requests that wait until the high or low watermark of a partition reaches an offset."""
@@ -55,9 +58,11 @@ class MarkWaits:
     __slots__ = ("_alarm", "_serial", "heap")
 
     def __init__(self) -> None:
-        # Each entry is (offset, serial, due_s, timeout_ms, on_end, has_enough_replicas). The serial
-        # number keeps requests for the same offset in their order.
-        self.heap: list[tuple[Offset, int, float, int, OnEnd, Callable[[], bool] | None]] = []
+        # Each entry is (offset, serial, due_s, timeout_ms, on_end, has_enough_replicas, on_due).
+        # The serial number keeps requests for the same offset in their order.
+        self.heap: list[
+            tuple[Offset, int, float, int, OnEnd, Callable[[], bool] | None, OnDue | None]
+        ] = []
         self._serial = 0
         self._alarm: Alarm | None = None  # Most partitions never need one.
 
@@ -70,11 +75,13 @@ class MarkWaits:
         timeout_ms: int,
         on_end: OnEnd,
         has_enough_replicas: Callable[[], bool] | None = None,
+        on_due: OnDue | None = None,
     ) -> None:
         """Call `on_end` when the watermark reaches `offset`.
 
         After `timeout_ms`, `on_end` gets RequestTimedOut, or NotEnoughReplicasAfterAppend if the
         ISR has become too small. Appended records stay in the log and may still be committed.
+        `on_due` can postpone that.
         """
         alarm = self._alarm
         if alarm is None:
@@ -82,14 +89,15 @@ class MarkWaits:
         due_s = alarm.ring_within(timeout_ms)
         self._serial += 1
         heapq.heappush(
-            self.heap, (offset, self._serial, due_s, timeout_ms, on_end, has_enough_replicas)
+            self.heap,
+            (offset, self._serial, due_s, timeout_ms, on_end, has_enough_replicas, on_due),
         )
 
     def release(self, mark: Offset) -> None:
         """Answer the requests whose offset the watermark has reached."""
         heap = self.heap
         while heap and heap[0][_OFFSET] <= mark:
-            _, _, _, _, on_end, _ = heapq.heappop(heap)
+            _, _, _, _, on_end, _, _ = heapq.heappop(heap)
             on_end(None)
 
     def fail(self, error: ApiError) -> None:
@@ -99,7 +107,7 @@ class MarkWaits:
         if self._alarm is not None:
             self._alarm.close()
             self._alarm = None
-        for _, _, _, _, on_end, _ in waiting:
+        for _, _, _, _, on_end, _, _ in waiting:
             on_end(error)
 
     def _time_out(self) -> None:
@@ -112,15 +120,21 @@ class MarkWaits:
             # A scan reads all entries. The pause limits that cost if many requests are waiting.
             due_s = min([entry[_DUE] for entry in self.heap])
             self._alarm.ring_at(max(due_s, now_s + len(self.heap) * _SCAN_PAUSE_PER_REQUEST_S))
-        for _, _, _, timeout_ms, on_end, has_enough_replicas in overdue:
+        for offset, serial, _, timeout_ms, on_end, has_enough_replicas, on_due in overdue:
+            error: ApiError
             if has_enough_replicas is None or has_enough_replicas():
-                on_end(RequestTimedOut(f"not replicated within {timeout_ms} ms"))
+                error = RequestTimedOut(f"not replicated within {timeout_ms} ms")
             else:
-                on_end(
-                    NotEnoughReplicasAfterAppend(
-                        "the ISR shrank below min.insync.replicas after the append"
-                    )
+                error = NotEnoughReplicasAfterAppend(
+                    "the ISR shrank below min.insync.replicas after the append"
                 )
+            left_ms = 0 if on_due is None else on_due(error, timeout_ms)
+            if left_ms and self._alarm is not None:
+                due_s = self._alarm.ring_within(left_ms)
+                entry = (offset, serial, due_s, timeout_ms, on_end, has_enough_replicas, on_due)
+                heapq.heappush(self.heap, entry)
+            else:
+                on_end(error)
 
 
 def future_of(result: Result) -> tuple[asyncio.Future[Result], OnEnd]:
