@@ -95,21 +95,34 @@ class PeerConnection:
     ) -> PeerConnection:
         """Connect, ask the node for its API versions, and log in.
 
+        `timeout_ms` applies to each step, because TLS and a login take up to seven round trips. So
+        a short timeout finds a silent node quickly, and still suffices on a slow network.
+
         Without a `login`, the listener must be PLAINTEXT. Raises PeerUnreachable, PeerRefused.
         """
         where = f"{host}:{port}"
         peer: PeerConnection | None = None
         is_ready = False
+        deadline = asyncio.timeout(timeout_ms / 1000)
+
+        def begin_step() -> None:
+            if not deadline.expired():
+                deadline.reschedule(asyncio.get_running_loop().time() + timeout_ms / 1000)
+
         try:
-            async with asyncio.timeout(timeout_ms / 1000):
+            async with deadline:
                 _, protocol = await network.connect(_PeerProtocol, host, port)
                 assert isinstance(protocol, _PeerProtocol)
                 peer = cls(protocol, client_id)
                 if login is not None:
+                    begin_step()
                     await login.encrypt(protocol, host)
-                await peer._ask_versions(timeout_ms=timeout_ms)
+                begin_step()
+                # The deadline must come before the request's own, because its error names the node.
+                await peer._ask_versions(timeout_ms=2 * timeout_ms)
                 if login is not None:
-                    await peer._log_in(login, timeout_ms=timeout_ms)
+                    begin_step()
+                    await peer._log_in(login, timeout_ms=2 * timeout_ms, on_answer=begin_step)
         except TimeoutError:
             raise PeerUnreachable(f"{where} did not answer in {timeout_ms} ms") from None
         except LoginFailed as error:
@@ -213,14 +226,20 @@ class PeerConnection:
         """
         return self._protocol.upgrade(on_frame, on_close)
 
-    async def _log_in(self, login: Login, *, timeout_ms: int) -> None:
+    async def _log_in(
+        self, login: Login, *, timeout_ms: int, on_answer: Callable[[], None] = lambda: None
+    ) -> None:
         """Log in, and schedule the re-authentication before the session expires.
 
         Raises LoginFailed, PeerUnreachable.
         """
-        lifetime_ms = await login.log_in(
-            lambda api_key, fields: self.request(api_key, fields, timeout_ms=timeout_ms)
-        )
+
+        async def ask(api_key: int, fields: Mapping[str, Any]) -> Fields:
+            answer = await self.request(api_key, fields, timeout_ms=timeout_ms)
+            on_answer()
+            return answer
+
+        lifetime_ms = await login.log_in(ask)
         if lifetime_ms:
             loop = asyncio.get_running_loop()
             timer = loop.call_later(

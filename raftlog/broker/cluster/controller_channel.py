@@ -27,7 +27,7 @@ from raftlog.quorum.membership.controllers import Controller, Controllers
 # The exponential backoff after a failed attempt. A new active controller ends the pause at once.
 RETRY_PAUSE_MS_MIN: Final = 10
 RETRY_PAUSE_MS_MAX: Final = 100
-CONNECT_TIMEOUT_MS: Final = 1000  # Then the next controller is tried.
+CONNECT_TIMEOUT_MS: Final = 1000  # For each round trip. Then the next controller is tried.
 # For one attempt, so that a hanging controller does not use up a request's whole timeout.
 TRY_TIMEOUT_MS: Final = 10_000
 # An attempt that times out closes the connection, which the controller takes for a crash of this
@@ -77,6 +77,7 @@ class ControllerChannel:
         self._peer_node = NO_NODE
         self._place: Controller  # The controller of the last connection.
         self._connecting: asyncio.Task[PeerConnection] | None = None
+        self._connecting_node = NO_NODE
         self._changed = asyncio.Event()
         self._closed = False
         self._on_lost: Callable[[], None] | None = None
@@ -98,6 +99,8 @@ class ControllerChannel:
         if node_id != NO_NODE:
             if self._peer is not None and self._peer_node != node_id:
                 self._drop(self._peer)
+            if self._connecting is not None and self._connecting_node != node_id:
+                self._connecting.cancel()
             self._changed.set()
 
     async def request(
@@ -202,13 +205,17 @@ class ControllerChannel:
         if self._peer is not None and not self._peer.closed:
             return self._peer
         if self._connecting is None:
-            self._connecting = asyncio.ensure_future(self._connect())
+            place = self._controllers.choose(self._active_id, self._turn)
+            self._connecting_node = place.node_id
+            self._connecting = asyncio.ensure_future(self._connect(place))
             self._connecting.add_done_callback(self._connect_ended)
         connecting = self._connecting
         # Several requests share the task. With `wait`, a cancelled request does not cancel it.
         await asyncio.wait((connecting,))
         if connecting.cancelled():
-            raise PeerUnreachable("this node is stopping")
+            raise PeerUnreachable(
+                "this node is stopping" if self._closed else "the active controller has changed"
+            )
         return connecting.result()
 
     def _connect_ended(self, task: asyncio.Task[PeerConnection]) -> None:
@@ -217,8 +224,7 @@ class ControllerChannel:
             # Marks the error as seen, so that asyncio does not log it if no request waits.
             task.exception()
 
-    async def _connect(self) -> PeerConnection:
-        place = self._controllers.choose(self._active_id, self._turn)
+    async def _connect(self, place: Controller) -> PeerConnection:
         node_id, host, port = place
         peer = await PeerConnection.open(
             self._environment.network,

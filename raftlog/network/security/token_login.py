@@ -78,8 +78,7 @@ class TokenClient:
 
     async def log_in(self, ask: Ask, run: RunBlocking = in_thread) -> int:
         if time.monotonic() >= self._renewed_s:
-            self._token = await run(self.fetch)
-            self._renewed_s = time.monotonic() + RENEWED_AFTER * (self._token.ends_s - time.time())
+            await run(self._renew)
         await choose(ask, OAUTHBEARER)
         answer = await ask(
             ApiKey.SASL_AUTHENTICATE,
@@ -94,6 +93,11 @@ class TokenClient:
                 f"the login with a token from {self._url} failed: {answer.error_message}"
             )
         return int(answer.session_lifetime)
+
+    def _renew(self) -> None:
+        """Fetch and keep a token. If it is too late for this connection, it serves the next one."""
+        self._token = self.fetch()
+        self._renewed_s = time.monotonic() + RENEWED_AFTER * (self._token.ends_s - time.time())
 
     def fetch(self) -> Token:
         """Return a new token. This waits for the identity provider. Raises LoginFailed."""

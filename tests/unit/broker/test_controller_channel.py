@@ -347,3 +347,19 @@ def test_a_request_that_the_controllers_release_does_not_have() -> None:
         await channel.close()
 
     run(main())
+
+
+def test_a_new_controller_ends_the_wait_for_a_connection_to_the_old_one() -> None:
+    async def main() -> None:
+        controllers = Controllers()
+        await controllers.start()
+        controllers.network.cut(4, 1)
+        channel = controllers.channel()
+        channel.controller_is(1)
+        beating = asyncio.create_task(heartbeat(channel))
+        await asyncio.sleep(0.1)
+        channel.controller_is(3)
+        assert (await asyncio.wait_for(beating, 0.1)).is_fenced is False
+        await channel.close()
+
+    run(main())

@@ -40,6 +40,8 @@ from raftlog.protocol.messages import (
 from raftlog.protocol.principals import Principal
 from raftlog.server.apis.users import log_in_again
 from raftlog.server.dispatch.router import Router
+from raftlog.testing.simulation import virtual_time
+from raftlog.testing.simulation.simulated_network import LinkQuality, SimulatedNetwork
 from raftlog.text.jaas import parse_jaas
 from tests.seeds import SEED
 
@@ -98,13 +100,13 @@ USERS = MetadataImage(
 
 
 class Server:
-    def __init__(self, node: Settings, image: MetadataImage = USERS) -> None:
+    def __init__(self, node: Settings, image: MetadataImage = USERS, network: Any = None) -> None:
         self.users: list[str] = []
         self.later_logins = 0  # The number of requests to log in again.
         raw = dict.fromkeys((ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE), self._log_in_again)
         router = Router({ApiKey.LIST_GROUPS: self._answer}, raw, API_VERSIONS)
         self.listener = Listener(
-            OsNetwork(),
+            network or OsNetwork(),
             "127.0.0.1",
             0,
             router.dispatch,
@@ -700,3 +702,34 @@ def test_nothing_that_a_stranger_sends_disturbs_others(
     run(main())
     failures = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
     assert not failures, f"seed {seed}: {failures[0]}"
+
+
+@pytest.mark.parametrize("silent_after_s", [None, 0, 1.0, 1.6, 2.8])
+def test_each_round_trip_of_a_login_has_the_whole_timeout(silent_after_s: float | None) -> None:
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        network = SimulatedNetwork(loop, random.Random(1))
+        network.quality = LinkQuality(delay_ms_min=300, delay_ms_max=300)
+        node = settings("SCRAM-SHA-256")
+        listener = Server(node, network=network.view(1)).listener
+        await listener.start()
+        opening = PeerConnection.open(
+            network.view(2),
+            "north",
+            listener.port,
+            client_id="test",
+            timeout_ms=1000,
+            login=PeerLogin(node, "INSIDE"),
+        )
+        began_s = loop.time()
+        if silent_after_s is None:
+            (await opening).close()
+            assert loop.time() - began_s > 3
+        else:
+            loop.call_later(silent_after_s, network.cut, 1, 2)
+            with pytest.raises(PeerUnreachable, match="did not answer in 1000 ms"):
+                await opening
+            assert loop.time() - began_s <= silent_after_s + 1.3
+        await listener.close()
+
+    virtual_time.run(main())
