@@ -17,6 +17,9 @@ archive_starts.py, and share archive_clusters.py.
 mirror.py measures `raftlog mirror`. Its clusters and programs are in mirror_setup.py, and its long
 link is delayed_link.py.
 
+links.py breaks links between nodes. Its clients are links_clients.py and LinksClient.java, and
+links_history.py computes their pauses.
+
 pipeline_map.py measures the console's map.
 
 http_input.py measures `raftlog http` beside the applications of http_yardsticks.py.

@@ -21,9 +21,9 @@ from raftlog.local.files.node_files import write_properties
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "conformance"))
 
-from matrix.programs import KAFKA, Java, Skipped, tiered_storage_plugin
+from matrix.programs import JVM, KAFKA, Java, Skipped, tiered_storage_plugin
 
-__all__ = ["KAFKA", "KafkaCluster", "Skipped", "TieredKafkaCluster"]
+__all__ = ["JVM", "KAFKA", "KafkaCluster", "Skipped", "TieredKafkaCluster"]
 
 # The JVM options of Kafka 4's bin/kafka-server-start.sh, without garbage collector logging.
 HEAP: Final = ("-Xmx1G", "-Xms1G")
