@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
@@ -497,3 +497,5 @@ class Environment:
     # Opens the archive at a URL. With None, the stores in `storage/stores` are used.
     store: Callable[[str], ObjectStore] | None = None
     connection_slots: ConnectionSlots | None = None  # None: no limit.
+    # Gets hosts that the node may connect to later, and looks up their names in advance.
+    expect_hosts: Callable[[Iterable[str]], None] | None = None

@@ -13,6 +13,8 @@ latencies.py           the response times by API, for the metrics
 
 peers.py               the client's end of a connection to another node
 peer_login.py          how this node authenticates to other nodes
+node_network.py        the network of a node's process, with keepalives
+names.py               looks up host names, and remembers their addresses
 servers.py             connects to a cluster by its bootstrap servers
 
 frame_connection.py    what both ends share: framing and back-pressure

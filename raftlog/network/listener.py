@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftlog.config.node import Settings
@@ -268,10 +268,7 @@ class OsNetwork:
         self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
     ) -> ListeningSocket:
         """Raises OSError if the address can't be used."""
-        check_unshared(host, port)
-        loop = asyncio.get_running_loop()
-        server = await loop.create_server(factory, host or None, port, backlog=ACCEPT_BACKLOG)
-        return _OsListeningSocket(server)
+        return await listen_on(factory, [host], port)
 
     async def connect(
         self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
@@ -280,6 +277,18 @@ class OsNetwork:
         return await asyncio.get_running_loop().create_connection(
             factory, host, port, **CONNECT_OPTIONS
         )
+
+
+async def listen_on(
+    factory: Callable[[], asyncio.BaseProtocol], hosts: Sequence[str], port: int
+) -> ListeningSocket:
+    """Listen on one port of these hosts. An empty host stands for all addresses. Raises OSError."""
+    for host in hosts:
+        check_unshared(host, port)
+    server = await asyncio.get_running_loop().create_server(
+        factory, hosts if all(hosts) else None, port, backlog=ACCEPT_BACKLOG
+    )
+    return _OsListeningSocket(server)
 
 
 class _OsListeningSocket:

@@ -8,6 +8,7 @@ controller_registration.py   registers a controller with the active controller
 features.py                  the feature levels that a node supports
 first_users.py               the users and ACLs with which a new cluster starts
 own_certificate.py           checks the node's TLS certificates: host names and expiry
+own_name.py                  where to listen if the machine's own name is a loopback address
 answers.py                   the types of request handlers, and generic error responses
 otlp.py                      decodes the metrics that clients push
 work_reports.py              what a user may see of the progress and exceptions of workers

@@ -33,13 +33,14 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.cluster.metadata_fetcher import MetadataFetcher, WrongCluster
 from raftlog.broker.repair.scrubber import LOOK_INTERVAL_MS
 from raftlog.config.node import Settings
-from raftlog.core.metadata.image import MetadataImage
+from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.environment import Clock, Environment
 from raftlog.errors import RaftlogError, StorageError, WrongDirectory
 from raftlog.ids import NO_NODE, NodeId
 from raftlog.protocol.schema_modules import schema_module
 from raftlog.quorum.membership.controllers import Controllers
 from raftlog.quorum.repair.lineage import lineage_of
+from raftlog.quorum.voter_set import VoterSet
 from raftlog.server.authorization.access import Access
 from raftlog.server.broker_role import LEAVE_TIMEOUT_MS, BrokerRole
 from raftlog.server.clock.cluster_clock import ClusterClock
@@ -137,6 +138,8 @@ class Node:
             self.metadata.subscribe(self.access.follow)
         self.quotas = QuotaMeter(settings, environment.clock)
         self.metadata.subscribe(self.quotas.follow)
+        self._expected_voters: VoterSet | None = None
+        self.metadata.subscribe(self._expect_hosts)
 
         self._tasks: set[asyncio.Task[Any]] = set()
         self._ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -321,6 +324,22 @@ class Node:
         if self.failed.done() and not self.failed.cancelled():
             raise NodeFailed(self.failed.result())
         await self._ready
+
+    def _expect_hosts(self, image: MetadataImage, delta: MetadataDelta) -> None:
+        """Look up the names of new and restarted nodes, before a failover needs them."""
+        if self._environment.expect_hosts is None:
+            return
+        hosts = set()
+        voters = self.controllers.voters
+        if voters != self._expected_voters:
+            self._expected_voters = voters
+            hosts |= {voter.addresses[0].host for voter in voters.members}
+            hosts |= {controller.host for controller in self.controllers.bootstrap}
+        for node_id in delta.changed_brokers:
+            endpoints = image.brokers[node_id].endpoints if node_id in image.brokers else {}
+            if endpoint := endpoints.get(self.settings.inter_broker_listener_name):
+                hosts.add(endpoint.host)
+        self._environment.expect_hosts(hosts)
 
     async def scrub_metadata(self) -> list[DamagedFile]:
         """Check and repair the identity files, and the metadata log if this is a controller.

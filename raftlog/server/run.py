@@ -182,17 +182,35 @@ def _import_logins() -> None:
 def exposed_addresses(settings: Settings) -> list[str]:
     """Return the addresses that other machines can reach without a login, including the metrics."""
     from raftlog.config.node import METRICS_LISTENER
+    from raftlog.server.own_name import hidden_listeners
 
     without_login = [
-        (str(end), end.host)
+        (end.listener, str(end), end.host)
         for end in settings.endpoints
         if not settings.for_listener(end.listener).needs_login(end.listener)
     ]
     metrics = settings.metrics_listener
     if metrics and not settings.for_listener(METRICS_LISTENER).needs_login(METRICS_LISTENER):
         metrics_host, _, _ = metrics.rpartition(":")
-        without_login.append((f"the metrics at {metrics}", metrics_host))
-    return [name for name, host in without_login if not _is_loopback(host.strip("[]"))]
+        without_login.append((METRICS_LISTENER, f"the metrics at {metrics}", metrics_host))
+    if not without_login:
+        return []
+    beyond_loopback = {each.name for each in hidden_listeners(settings) if each.is_for_nodes}
+    return [
+        address
+        for listener, address, host in without_login
+        if listener in beyond_loopback or not _is_loopback(host.strip("[]"))
+    ]
+
+
+def _bindings(settings: Settings) -> dict[tuple[str, int], tuple[str, ...]]:
+    """Return and log where the node listens in place of its machine's own name."""
+    from raftlog.server.own_name import hidden_listeners
+
+    hidden = hidden_listeners(settings)
+    for each in hidden:
+        logger.log(logging.INFO if each.addresses else logging.WARNING, "%s", each)
+    return {(each.host, each.port): each.addresses for each in hidden if each.addresses}
 
 
 def _is_loopback(host: str) -> bool:
@@ -261,17 +279,20 @@ async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOpt
     # Imported only after the settings were checked, because these imports take most of the start.
     with long_lived_objects():
         from raftlog.environment import Environment, SystemClock
-        from raftlog.network.listener import OsNetwork
+        from raftlog.network.names import Names
+        from raftlog.network.node_network import NodeNetwork
         from raftlog.server.node import Node
         from raftlog.server.open_files import reserve_descriptors
         from raftlog.storage.disk.files import OsFiles
 
+    names = Names()
     environment = Environment(
         clock=SystemClock(),
         random=random.Random(),
         files=OsFiles(),
-        network=OsNetwork(),
+        network=NodeNetwork(names, _bindings(settings)),
         connection_slots=reserve_descriptors(),
+        expect_hosts=names.expect,
     )
     with LoopWatch(asyncio.get_running_loop()) as loop_watch:
         node = Node(

@@ -27,6 +27,10 @@ CONNECT_OPTIONS: Final[dict[str, Any]] = (
 # Only on Linux can a node both send from a file and find out cheaply whether that would wait for
 # the disk.
 CAN_SEND_FILES: Final = sys.platform == "linux"
+# An idle connection sends a probe this often. The systems' default is two hours, and firewalls
+# forget a connection much sooner.
+KEEPALIVE_S: Final = 5
+KEEPALIVE_PROBES_MAX: Final = 12  # After so many without an answer, the connection is closed.
 
 _WILDCARDS: Final = ("0.0.0.0", "::")
 _LOOPBACKS: Final = ("127.0.0.1", "::1")
@@ -102,6 +106,29 @@ def connect(host: str, port: int, *, timeout_s: float) -> socket.socket:
             with contextlib.suppress(OSError):
                 return socket.create_connection((address, port), timeout=timeout_s)
     return socket.create_connection((host, port), timeout=timeout_s)
+
+
+def keep_alive(connection: socket.socket) -> None:
+    """Switch on TCP keepalives, so that no firewall or NAT takes the connection for idle."""
+    options = {
+        "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE": KEEPALIVE_S,
+        "TCP_KEEPINTVL": KEEPALIVE_S,
+        "TCP_KEEPCNT": KEEPALIVE_PROBES_MAX,
+    }
+    # macOS refuses options if the other end has closed the connection.
+    with contextlib.suppress(OSError):
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in options.items():
+            if hasattr(socket, name):  # Older versions of Windows lack some.
+                connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def own_address_towards(address: str) -> str:
+    """Return the IP address from which this machine would connect to `address`. Raises OSError."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((address, 1))  # With UDP, this chooses the route and sends nothing.
+        return str(probe.getsockname()[0])
 
 
 def forget_unsent(connection: socket.socket) -> None:

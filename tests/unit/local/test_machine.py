@@ -58,6 +58,7 @@ REPORTS = (
 @pytest.fixture(autouse=True)
 def no_lookups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftlog.server.run._is_loopback", lambda host: host == "127.0.0.1")
+    monkeypatch.setattr("raftlog.server.own_name.look_up", lambda host: [])
 
 
 def prepare(
