@@ -82,7 +82,7 @@ def _print_other_nodes(node: PreparedNode) -> None:
     )
     for line in commands.values():
         print_text(f"  {line}")
-    if node.unshared:
-        print_text(
-            f"add to each its own value of these settings, with --set: {', '.join(node.unshared)}"
-        )
+    if "broker.rack" in node.unshared:
+        print_text("add to each its own --rack")
+    if settings := ", ".join(name for name in node.unshared if name != "broker.rack"):
+        print_text(f"add to each its own value of these settings, with --set: {settings}")

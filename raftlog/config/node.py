@@ -190,9 +190,7 @@ class Settings(ArchiveSettings):
         -1, "The send buffer of a connection (SO_SNDBUF). -1: the system's default.", minimum=-1
     )
     socket_receive_buffer_bytes: int = setting(
-        102400,
-        "The receive buffer of a connection (SO_RCVBUF). -1: the system's default.",
-        minimum=-1,
+        -1, "The receive buffer of a connection (SO_RCVBUF). -1: the system's default.", minimum=-1
     )
     max_connections: int = setting(
         2147483647, "The maximum number of connections to one listener.", CLUSTER_WIDE, minimum=0

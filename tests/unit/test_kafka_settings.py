@@ -36,6 +36,7 @@ OTHER_DEFAULTS = {
     "offsets.topic.segment.bytes",
     "process.roles",
     "security.inter.broker.protocol",
+    "socket.receive.buffer.bytes",
     "socket.send.buffer.bytes",
 }
 WIDER = {"log.segment.bytes", "segment.bytes"}  # Kafka begins at 1 MiB.

@@ -86,6 +86,12 @@ def init(
             ),
         ),
     ] = 1,
+    rack: Annotated[
+        str | None,
+        typer.Option(
+            "--rack", help="The rack or zone of the node. Give one to all nodes, or none."
+        ),
+    ] = None,
     durable: DurableOption = None,
     archive: ArchiveOption = None,
     overrides: SetOption = None,
@@ -105,7 +111,7 @@ def init(
     server.properties of the other nodes. It copies its data from them.
     """
     from raftlog.local.files.durability import with_durability
-    from raftlog.local.nodes.new_node import prepare_node
+    from raftlog.local.nodes.new_node import prepare_node, with_rack
 
     settings = with_durability(parse_pairs(overrides, "--set"), durable)
     node = prepare_node(
@@ -116,7 +122,7 @@ def init(
         listener=listener,
         controller=controller,
         secure=secure,
-        overrides=settings,
+        overrides=with_rack(settings, rack),
         brokers=brokers,
         archive=archive,
     )

@@ -58,6 +58,7 @@ from raftlog.local.security.protection import (
     PASSWORDS_FILE,
     PROGRAM,
 )
+from raftlog.network.names import is_name
 from raftlog.system.files import copy_file, patiently, sync_directory
 from raftlog.system.sockets import check_unshared
 from raftlog.text.addresses import is_loopback
@@ -73,6 +74,7 @@ from .new_node import (
     check_options,
     host_of,
     prepare_node,
+    with_rack,
 )
 
 NOT_COPIED: Final = OF_ONE_NODE | {
@@ -213,7 +215,7 @@ def prepare_joining_node(
         # The machine's other brokers may be down, so read their metrics addresses from files.
         taken.update(each.get("metrics.listener", "") for each in further_settings(home).values())
     if listener is None:
-        own_host = host_of(controller or "") or brokers.client().own_host
+        own_host = host_of(controller or "") or _own_host(brokers)
         listener = _free_address(own_host, CLIENT_PORT, taken)
     host = host_of(listener)
     metrics_listener = overrides.get("metrics.listener") or _free_address(host, METRICS_PORT, taken)
@@ -258,6 +260,14 @@ def prepare_joining_node(
         )
 
 
+def _own_host(brokers: Brokers) -> str:
+    """Return the host under which the cluster can reach this machine."""
+    client = brokers.client()
+    asked = host_of(client.address)
+    # A machine may resolve its own name to a loopback address, which is useless to the others.
+    return asked if is_loopback(client.own_host) and is_name(asked) else client.own_host
+
+
 def _check_voters_in_reach(voters: Mapping[int, str], hosts: Sequence[str]) -> None:
     """Raise ClientError if the controllers listen only inside the machine of the other brokers."""
     if any(why_not_free(host, 0) != errno.EADDRNOTAVAIL for host in hosts):
@@ -277,12 +287,8 @@ def _check_voters_in_reach(voters: Mapping[int, str], hosts: Sequence[str]) -> N
 def _check_rack(rack: str | None, overrides: Mapping[str, str], registered: Sequence[Any]) -> None:
     """Raise InvalidArgument if the node has two racks, or none in a cluster that uses racks."""
     racks = sorted({broker.rack for broker in registered if broker.rack})
-    if rack is not None and overrides.get("broker.rack", rack) != rack:
-        raise InvalidArgument(
-            f"--set broker.rack={overrides['broker.rack']} contradicts the rack {rack}; "
-            "give it with --rack only"
-        )
-    if racks and rack is None and "broker.rack" not in overrides:
+    has_rack = "broker.rack" in with_rack(overrides, rack)
+    if racks and not has_rack:
         raise InvalidArgument(
             f"the other brokers are in racks ({', '.join(racks)}): "
             "give the one of this node with --rack"

@@ -534,6 +534,18 @@ def host_of(address: str) -> str:
     return address.rpartition(":")[0]
 
 
+def with_rack(overrides: Mapping[str, str], rack: str | None) -> dict[str, str]:
+    """Add the value of --rack to the settings. Raises InvalidArgument if they have another one."""
+    if rack is None:
+        return dict(overrides)
+    if overrides.get("broker.rack", rack) != rack:
+        raise InvalidArgument(
+            f"--set broker.rack={overrides['broker.rack']} contradicts the rack {rack}; "
+            "give it with --rack only"
+        )
+    return {**overrides, "broker.rack": rack}
+
+
 def check_options(
     overrides: Mapping[str, str],
     *,

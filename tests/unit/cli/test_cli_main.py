@@ -289,6 +289,18 @@ def test_quorum_init_writes_the_files_of_a_node(
     assert (meta["version"], meta["cluster.id"], meta["node.id"]) == ("1", first["cluster_id"], "3")
 
 
+def test_quorum_init_takes_a_rack(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    voters = "1@127.0.0.1:9095,2@127.0.0.1:9096"
+    init = ["quorum", "init", "--voters", voters, "--node-id", "1", "--dir", str(tmp_path)]
+    assert run([*init, "--rack", "a", "--set", "broker.rack=b"]) == 2
+    assert "give it with --rack only" in one_line(capsys.readouterr().err)
+    assert run([*init, "--rack", "a"]) == 0
+    assert read_properties(tmp_path / "server.properties")["broker.rack"] == "a"
+    printed = capsys.readouterr().out
+    assert "add to each its own --rack" in printed
+    assert "broker.rack" not in printed
+
+
 def test_quorum_init_does_not_overwrite_a_node(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
