@@ -83,7 +83,9 @@ class Replicas:
     def admit(self, partition: TopicPartition, records: Any, is_sampled: bool) -> Any:
         return records
 
-    def append(self, partition: TopicPartition, records: Any, *, acks: int, timeout_ms: int) -> Any:
+    def append(
+        self, partition: TopicPartition, records: Any, *, acks: int, timeout_ms: int, on_due: Any
+    ) -> Any:
         self._check(partition)
         self.appended.append((partition, bytes(records), acks, timeout_ms))
         if isinstance(self.append_result, Exception):

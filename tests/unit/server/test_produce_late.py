@@ -65,6 +65,7 @@ class Replicas:
         *,
         acks: int,
         timeout_ms: int,
+        on_due: Any,
         verification: None = None,
     ) -> Any:
         if self.error is not None:
