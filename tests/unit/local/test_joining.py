@@ -220,3 +220,11 @@ def test_a_further_broker_is_not_replaced_before_the_first_node_of_its_machine(
             controller=None,
             overrides={"broker.machine": "north"},
         )
+
+
+def test_a_machine_whose_name_is_loopback_advertises_the_name(
+    brokers: Brokers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert joining._own_host(brokers) == "127.0.0.1"
+    monkeypatch.setattr(brokers.client(), "address", "north:9092")
+    assert joining._own_host(brokers) == "north"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
 import threading
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from joserfc import jwt
@@ -22,6 +24,7 @@ from raftlog.errors import ConfigError
 from raftlog.network.security.sasl_client import LoginFailed
 from raftlog.network.security.token_login import TokenClient
 from raftlog.testing import Cluster
+from tests.waiting import until
 
 KEY = ECKey.generate_key("P-256", {"kid": "1"}, auto_kid=False)
 LOGIN = f"Basic {base64.b64encode(b'node:secret').decode()}"
@@ -159,3 +162,22 @@ def test_a_cluster_whose_nodes_use_tokens(provider: Provider, tmp_path: Path) ->
         assert producer.flush(60) == 0
         cluster.wait_until(lambda: len(cluster.in_sync_replicas("orders", 0)) == 3)
         assert 3 <= provider.given < 50  # Connections share tokens.
+
+
+def test_a_token_that_comes_too_late_serves_the_next_connection(provider: Provider) -> None:
+    login = client(provider.url)
+    found = login.fetch()
+    may_answer = threading.Event()
+    ask = AsyncMock(side_effect=ConnectionResetError)
+
+    async def give_up() -> None:
+        attempt = asyncio.create_task(login.log_in(ask))
+        await until(lambda: fetch.called)
+        attempt.cancel()
+        may_answer.set()
+
+    with patch.object(login, "fetch", side_effect=lambda: may_answer.wait() and found) as fetch:
+        asyncio.run(give_up())  # This waits for the thread.
+        with pytest.raises(ConnectionResetError):
+            asyncio.run(login.log_in(ask))
+    assert fetch.call_count == 1
