@@ -63,11 +63,14 @@ class Link:
         # True if the peer's machine has refused or closed a connection since the last progress.
         self.is_refused = False
         self._was_heard = False
+        self._was_fetched = False
         self._failure_count = 0
         self._working_ms = 0  # Since the last failure.
 
     def advance(self, elapsed_ms: int, *, session_timeout_ms: int, is_fetched: bool) -> None:
         """Let time pass. `is_fetched` is True if this broker follows the peer."""
+        # A failover may end the fetches in the middle of a silence. That must not extend it.
+        self._was_fetched = is_fetched or (self._was_fetched and self.silent_ms > 0)
         self.silent_ms += elapsed_ms
         if self.is_broken:
             return
@@ -78,7 +81,7 @@ class Link:
         limit_ms = max(BROKEN_MS, session_timeout_ms)
         if not self._was_heard:
             limit_ms += BROKEN_MS  # The peer may still be starting, and a login takes time.
-        elif not is_fetched:
+        elif not self._was_fetched:
             limit_ms += UNFETCHED_EXTRA_MS
         if self.silent_ms >= limit_ms:
             self.is_broken = True

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from raftlog.errors import ApiError, CoordinatorNotAvailable
 from raftlog.network.connection import RequestContext, ServerConnection
 from raftlog.protocol.apis import ApiKey
 
@@ -20,13 +21,19 @@ LOOKUPS_MAX: Final = 16  # Different ones for each connection.
 LAST_RESPONSES_MS_MAX: Final = 500
 
 
-def send_away(connection: ServerConnection) -> None:
+def send_away(context: RequestContext) -> ApiError | None:
     """Take no more requests, and close the connection once the earlier ones are answered.
 
     A producer would repeat a write to an unreplicated partition if its response were lost.
+    Return the error for this request. Metadata has none that makes clients leave, so it gets None.
     """
+    connection = context.connection
     connection.close_after(LAST_RESPONSES_MS_MAX)
     asyncio.get_running_loop().call_soon(connection.finish)
+    if context.api_key == ApiKey.METADATA:
+        return None
+    # aiokafka's transactional producer gives up for good if FindCoordinator gets no response.
+    return CoordinatorNotAvailable("this broker is cut off from the cluster: ask another one")
 
 
 class StaleLookups:
@@ -37,7 +44,7 @@ class StaleLookups:
         self._answered: dict[ServerConnection, set[int]] = {}
 
     def admit(self, context: RequestContext, body: memoryview) -> bool:
-        """Return False if the connection should be closed instead of answering this request."""
+        """Return False if the connection should be closed: see `send_away`."""
         if context.api_key not in LOOKUP_APIS:
             return True
         connection = context.connection

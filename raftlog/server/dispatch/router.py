@@ -184,8 +184,8 @@ class Router:
         except ApiError as error:
             return self._refuse(context, body, error)
         if self.stale_lookups is not None and not self.stale_lookups.admit(context, body):
-            send_away(context.connection)
-            return None
+            refusal = send_away(context)
+            return None if refusal is None else self._refuse(context, body, refusal)
         if raw is not None:
             return raw(context, body)
         return self._handle(context, decode_request(api_key, api_version, body))

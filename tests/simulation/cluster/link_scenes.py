@@ -156,6 +156,26 @@ class UnreplicatedPartitions(Scene):
         self._cluster.network.heal()
 
 
+class LookupsWhileIsolated(Scene):
+    """An old connection gets a retriable error, and is closed. A new one gets an answer."""
+
+    async def _strike(self) -> None:
+        port, _ = self._cluster.ports_of(self._ids["a"])
+        await self._admin.connection(port)
+        self._block("both", ISOLATED_A)
+        await asyncio.sleep(4)
+        codes = []
+        for _ in range(3):
+            fields = {"key_type": 1, "coordinator_keys": ["t0"]}
+            [found] = (await self._admin.ask(port, ApiKey.FIND_COORDINATOR, fields)).coordinators
+            codes.append((found.key, found.error_code))
+            await asyncio.sleep(0.1)
+        refused = ("t0", ErrorCode.coordinator_not_available)
+        if codes != [refused, ("t0", ErrorCode.none), refused]:
+            self._report("wrong response while isolated", str(codes))
+        self._cluster.network.heal()
+
+
 class LostQuorum(Scene):
     async def _strike(self) -> None:
         self._block("controllers", LINKS)

@@ -36,6 +36,13 @@ def test_a_silent_link_breaks(session_ms, peer, limit_ms):
     assert not links.replacements
 
 
+def test_a_failover_does_not_extend_the_time_of_a_silent_link():
+    links = connected()
+    wait(links, 2750)
+    links.advance(TICK_MS, is_cut_off=False, followed=frozenset())
+    assert links.unreliable_leaders() == {2}
+
+
 def test_the_probation_grows_and_is_forgotten():
     links = connected()
     link = links.by_peer[2]
