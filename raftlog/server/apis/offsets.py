@@ -7,7 +7,7 @@ that topic belongs to the transaction (KIP-890). Its offsets are pending until t
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from raftlog.broker.cluster.metadata import MetadataFollower
@@ -267,7 +267,11 @@ class OffsetHandlers:
                 # An empty decision waits for the commits that are still being written.
                 await self._coordinators.decide(group_id, lambda shard, context: Outcome(None))
             shard = self._coordinators.shard(group_id)
-            stored = shard.fetch(group_id, self._metadata.image, member_id=member_id, epoch=epoch)
+            # Each member of a large group asks for only a few of its offsets.
+            places = None if topics is None else self._places(version, topics)
+            stored = shard.fetch(
+                group_id, self._metadata.image, member_id=member_id, epoch=epoch, places=places
+            )
         except ApiError as error:
             return {"group_id": group_id, "topics": (), "error_code": error.code}
         pending = shard.offsets.pending.of_group(group_id) if require_stable else ()
@@ -296,6 +300,13 @@ class OffsetHandlers:
                     {**_identity(topic, by_id=version >= BY_ID_FROM), "partitions": partitions}
                 )
         return {"group_id": group_id, "topics": answers, "error_code": ErrorCode.none}
+
+    def _places(self, version: int, topics: Sequence[Fields]) -> Iterator[tuple[str, int]]:
+        """Yield the topics and partitions that an OffsetFetch asks for."""
+        for topic in topics:
+            name, _ = self._topic(topic, by_id=version >= BY_ID_FROM)
+            if name is not None:
+                yield from ((name, number) for number in topic.partition_indexes)
 
     def _all_offsets(
         self, version: int, fetched: Mapping[tuple[str, int], Mapping[str, Any]]

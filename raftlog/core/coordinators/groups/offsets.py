@@ -155,9 +155,13 @@ class Offsets:
         """Return all offsets of a group, each after its topic and partition."""
         return chain(self.of_group(group_id).items(), self.pending.values_of(group_id))
 
-    def valid(self, group_id: str, image: MetadataImage) -> dict[tuple[str, int], OffsetValue]:
-        """Return a group's offsets, without those whose topic id is no longer in `image`."""
+    def valid(
+        self, group_id: str, image: MetadataImage, places: Iterable[tuple[str, int]] | None
+    ) -> dict[tuple[str, int], OffsetValue]:
+        """Return a group's offsets in `places`, or all for None, without the stale ones."""
         stored = self.of_group(group_id)
+        if places is not None:
+            stored = {place: stored[place] for place in places if place in stored}
         ids = topic_ids_of((topic for topic, _ in stored), image)
         return {place: value for place, value in stored.items() if value.belongs_to(ids[place[0]])}
 

@@ -347,16 +347,22 @@ class GroupShard:
         return Outcome(codes, records)
 
     def fetch(
-        self, group_id: GroupId, image: MetadataImage, *, member_id: str | None, epoch: int
+        self,
+        group_id: GroupId,
+        image: MetadataImage,
+        *,
+        member_id: str | None,
+        epoch: int,
+        places: Iterable[tuple[str, int]] | None = None,
     ) -> Mapping[tuple[str, int], OffsetValue]:
-        """Return the valid offsets of a group by topic and partition.
+        """Return the valid offsets of a group by topic and partition, in `places` or everywhere.
 
         Raises UnknownMemberId, StaleMemberEpoch, IllegalGeneration.
         """
         group = self.groups.get(group_id)
         if group is not None:
             group.validate_fetch(member_id=member_id, epoch=epoch)
-        return self.offsets.valid(group_id, image)
+        return self.offsets.valid(group_id, image, places)
 
     def delete_offsets(
         self, group_id: GroupId, partitions: Sequence[tuple[str, int]]

@@ -119,3 +119,12 @@ def test_a_commit_is_refused_if_its_topic_was_replaced_while_it_waited() -> None
     one.topic_id = NEW
     assert one.commit(topic_ids={"t": OLD}) == [ErrorCode.unknown_topic_or_partition]
     assert one.fetched() == []
+
+
+def test_a_fetch_looks_only_at_its_own_partitions() -> None:
+    one = Coordinator()
+    one.commit(0)
+    one.commit(1)
+    places = [("t", 1), ("t", 2)]
+    found = one.shard.fetch("g", one.context.image, member_id=None, epoch=-1, places=places)
+    assert list(found) == [("t", 1)]
