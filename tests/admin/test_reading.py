@@ -163,6 +163,17 @@ def test_a_reader_follows_a_topic_that_is_created_again(
     assert gaps == ([] if group else [f"{topic}-0: the topic was deleted and created again"])
 
 
+def test_a_member_that_ends_leaves_no_offset_in_a_new_topic(cluster: Cluster, admin: Admin) -> None:
+    cluster.create_topic("replaced")
+    admin.produce("replaced", list("ab"))
+    for record in admin.consume("replaced", group="replaced", count=2):
+        if record.value == b"b":
+            admin.delete_topic("replaced")
+            cluster.create_topic("replaced")
+            admin.produce("replaced", list("cde"))
+    assert values(admin.consume("replaced", group="replaced")) == [b"c", b"d", b"e"]
+
+
 def test_only_a_reader_that_follows_outlasts_a_deleted_topic(
     cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:

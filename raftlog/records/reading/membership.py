@@ -6,6 +6,7 @@ librdkafka joins the group and commits the offsets, but fetches no records: see 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from raftlog.client.errors import InvalidArgument
@@ -144,8 +145,11 @@ class Membership:
 
         The offset from the deleted topic would make the group skip records of the new one.
         """
+        from confluent_kafka import KafkaException
+
         self.rewind(key)
-        self.store(key, 0, NO_LEADER_EPOCH)
+        with suppress(KafkaException):  # A member that has lost the partition can't commit.
+            self.store(key, 0, NO_LEADER_EPOCH)
 
     def _check(self, error: KafkaError, topic: str | None) -> None:
         """Raise errors that do not go away by themselves."""

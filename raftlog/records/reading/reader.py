@@ -12,15 +12,18 @@ before it continues at another offset.
 
 from __future__ import annotations
 
+import math
 import warnings
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from heapq import heappush, heappushpop
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from raftlog.client.brokers import Brokers
+from raftlog.client.deadlines import until
 from raftlog.client.errors import ClientError, NotFound, Unreachable
 from raftlog.client.lookups import EARLIEST, LATEST
 from raftlog.client.session import Session
@@ -51,6 +54,7 @@ SILENCE_S_MAX: Final = 30.0
 MISSING_S_MAX: Final = 3.0
 # A rebalance waits for slow members, up to their max.poll.interval.ms. Kafka's default is 300 s.
 JOIN_S_MAX: Final = 330.0
+ID_CHECK_S: Final = 2.0  # The longest lookup of topic ids before a member gives up its partitions.
 CUT_OFF: Final = "a restore or an unclean election has cut off the log"
 READ_UNCOMMITTED: Final = "read-uncommitted"
 READ_COMMITTED: Final = "read-committed"
@@ -189,6 +193,8 @@ class Reader:
         self._may_have_gaps: dict[str, bool] = {}  # For the topics of those partitions.
         # Topics that were created again meanwhile. All their records are new.
         self._recreated: set[str] = set()
+        # The topic id of the records that a member has read in each of its partitions.
+        self._read_ids: dict[TopicPartition, TopicId] = {}
         # The offset at which to stop in each partition.
         self._ends: Mapping[TopicPartition, int] = {}
 
@@ -196,7 +202,8 @@ class Reader:
         """Leave the group, and commit the offsets."""
         try:
             if self._member is not None:
-                self._member.close()
+                with closing(self._member):
+                    self._take_back_stale_offsets()
         finally:
             self._fetcher.close()
 
@@ -237,12 +244,36 @@ class Reader:
 
     def _rebalanced(self, committed: Mapping[TopicPartition, tuple[int, int]] | None) -> None:
         """Fetch the new assignment from its committed offsets. None means that it was revoked."""
+        self._take_back_stale_offsets()
         self._fetch(committed or {})
         for key, (offset, _) in (committed or {}).items():
             if offset < 0:
                 self._fetcher.seek(key, *self._start_without_commit(key))
         if committed is None:
             self._assigned = None
+
+    def _take_back_stale_offsets(self) -> None:
+        """Before a member gives up its partitions, restart those whose topic was created again.
+
+        librdkafka commits by name, so the broker would give the offset to the new topic. A member
+        that keeps its partitions learns of that topic from its next fetch.
+        """
+        read_ids = self._read_ids
+        self._read_ids = {}
+        if self._member is None or not read_ids:
+            return
+        ids = {}
+        with (
+            suppress(ClientError),
+            until(monotonic_s() + ID_CHECK_S),
+            Brokers(self._session) as brokers,
+        ):
+            topics = brokers.metadata({key.topic for key in read_ids}).topics
+            ids = {topic.name: topic.topic_id for topic in topics if not topic.error_code}
+        for key, topic_id in read_ids.items():
+            if ids.get(key.topic) not in (None, NO_UUID, topic_id):
+                self._recreated.add(key.topic)
+                self._member.restart(key)
 
     def _start_without_commit(self, key: TopicPartition) -> tuple[int, TopicId]:
         is_added = self._following is not None and key not in self._following.existing
@@ -460,11 +491,18 @@ class Reader:
             self._restart_in_new_topic(fetched)
         elif not isinstance(fetched, Lost):
             self._current = fetched, self._records_in(fetched)
+            if self._member is not None:
+                self._note_topic_id(key)
         elif self._member is not None:
             self._reset_group_offset(self._member, fetched)
         else:
             self._continue_after_loss(fetched)
         return True
+
+    def _note_topic_id(self, key: TopicPartition) -> None:
+        leader = self._fetcher.discover(math.inf).get(key)
+        if leader is not None and leader.topic_id != NO_UUID:
+            self._read_ids[key] = leader.topic_id
 
     def _note_unreadable(self, unreadable: Unreadable) -> None:
         """Warn once, and raise Unreachable if the partition has been unreadable for too long."""
