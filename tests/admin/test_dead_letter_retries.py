@@ -191,6 +191,20 @@ def test_groups_and_topics_share_a_dead_letter_topic(queue: Queue) -> None:
     assert queue.retried(*queue.admin.retry_dead_letters(other).topics) == [3, 4]
 
 
+def test_a_retry_waits_until_the_leader_hosts_the_new_topic() -> None:
+    with (
+        Cluster(1, SETTINGS) as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin,
+    ):
+        queue = Queue(cluster.bootstrap_servers, admin, "jobs")
+        admin.create_topic(queue.letters, partitions=2, configs={ENABLE: "true"})
+        admin.alter_configs("group", queue.name, configs={TOPIC_NAME: queue.letters})
+        queue.write_letters(range(2))
+        cluster.fail("Produce", topic=queue.retries, error="UNKNOWN_TOPIC_OR_PARTITION", times=1)
+        admin.retry_dead_letters(queue.name)
+        assert queue.retried() == [0, 1]
+
+
 def test_forwarded_headers_do_not_give_a_job_the_identity_of_another(queue: Queue) -> None:
     forwarded = dict(zip(ORIGIN_HEADERS, ["orders", "7", "9"], strict=True))
     queue.admin.produce(queue.name, [Record(value, headers=forwarded) for value in "01"])

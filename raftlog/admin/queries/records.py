@@ -159,12 +159,17 @@ class PartitionClient:
         return answer
 
     def _produce(self, request: dict[str, Any]) -> None:
+        is_looked_up = self._leader is None
         leader = self._take_leader()
         answer = self._brokers.ask(
             ApiKey.PRODUCE, request, node_id=leader, version_max=BY_NAME_VERSION_MAX
         )
         result = answer.responses[0].partition_responses[0]
-        check(result.error_code, getattr(result, "error_message", None), about=self.name)
+        code = result.error_code
+        if code == Code.UNKNOWN_TOPIC_OR_PARTITION and is_looked_up:
+            # The metadata has the partition, so it is new, and the leader does not host it yet.
+            code = Code.NOT_LEADER_OR_FOLLOWER
+        check(code, getattr(result, "error_message", None), about=self.name)
         self._leader = leader
 
     def _take_leader(self) -> int:
