@@ -44,8 +44,9 @@ def left_jobs_warning(deleted: Iterable[str], remaining: Iterable[str]) -> str |
     left = sorted(name for name in remaining if retry_ending(name) in endings)
     if not left:
         return None
+    # Only the names are known, and a user's own topic may be called `retry.5m.orders`.
     delete = shell_command("raftlog", "topics", "delete", names=left)
     return (
         "Jobs for later and retried jobs are not deleted with their topic. "
-        f"To delete them too, run `{delete}`"
+        f"If workers of raftlog made these topics, you can delete them too: `{delete}`"
     )
