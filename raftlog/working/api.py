@@ -235,7 +235,7 @@ def _work(
             queue,
             handlers,
             is_done=is_done,
-            count_unfinished=partial(setup.count_unfinished, queue),
+            unfinished=partial(setup.unfinished, queue),
         )
 
     with closing(handlers), stop_requests(stop) as is_stop_requested:

@@ -44,7 +44,7 @@ from raftlog.records.dead_letters.names import (
 )
 from raftlog.records.fetching.leaders import PASSING_CODES
 from raftlog.records.fetching.single_fetch import UNPACKED_BYTES_MAX
-from raftlog.records.waiting_jobs import first_records, unfinished_in, wait_end_ms
+from raftlog.records.waiting_jobs import Unfinished, first_records, unfinished_in, wait_end_ms
 from raftlog.system.clocks import monotonic_s, wall_ms
 from raftlog.text.shell import shell_command
 
@@ -187,11 +187,10 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         # A job may have moved to the due topic meanwhile.
         return not left or self._has_finished(queue)
 
-    def count_unfinished(self, queue: Queue) -> int:
-        """Count the jobs of a queue that are not done. Raises ClientError."""
+    def unfinished(self, queue: Queue) -> Mapping[TopicPartition, Unfinished]:
+        """Return what is left in each partition of a queue. Raises ClientError."""
         topics = [*queue.topics, *queue.retry_topics, *queue.due_topics, *queue.waiting_topics]
-        left = unfinished_in(self._brokers, queue.group, topics)
-        return sum(each.job_count for each in left.values())
+        return unfinished_in(self._brokers, queue.group, topics)
 
     def _has_finished(self, queue: Queue) -> bool:
         topics = [*queue.topics, *queue.retry_topics, *queue.due_topics]

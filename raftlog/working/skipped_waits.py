@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import math
+from collections import deque
 from contextlib import suppress
 from itertools import count
 from typing import Final, Generic, NamedTuple, TypeVar
@@ -14,8 +15,9 @@ from raftlog.system.clocks import monotonic_s, wall_ms
 
 from .handlers import Reject
 
-# For one job, and for one chain of jobs, so that neither hangs a test.
+# The most runs of one job, and of jobs that schedule one another, so that neither hangs a test.
 SKIPPED_WAITS_MAX: Final = 100
+CHAIN_LENGTH_MAX: Final = 366  # A daily job can run for a year.
 # The clock also moves if nothing has happened for this long. Another worker may hold the remaining
 # jobs, or a running job may be waiting for a later one.
 PATIENCE_S: Final = 2.0
@@ -51,9 +53,10 @@ class SkippedWaits(Generic[T]):
         self._numbers = count()
         # Each job follows its time, its number of arrival and the length of its chain.
         self._heap: list[tuple[int, int, int, T]] = []
+        self._last_runs: deque[T] = deque()
 
     def __len__(self) -> int:
-        return len(self._heap)
+        return len(self._heap) + len(self._last_runs)
 
     @property
     def is_stalled(self) -> bool:
@@ -64,13 +67,17 @@ class SkippedWaits(Generic[T]):
 
     def add(self, job: T, due_ms: int, *, published: Moment) -> None:
         """Let a new job wait. Raises Reject if its chain seems to be endless."""
-        if self._must_end and published.chain_length >= SKIPPED_WAITS_MAX:
-            raise Reject(f"a test runs at most {SKIPPED_WAITS_MAX} jobs that schedule one another")
+        if self._must_end and published.chain_length >= CHAIN_LENGTH_MAX:
+            raise Reject(f"a test runs at most {CHAIN_LENGTH_MAX} jobs that schedule one another")
         # The program's clock has not moved, so its "tomorrow" is a day after the worker's time.
         self._push(job, due_ms + published.ahead_ms, published.chain_length + 1)
 
-    def add_retry(self, job: T, due_ms: int) -> None:
-        self._push(job, due_ms + self.now.ahead_ms, self.now.chain_length)
+    def add_retry(self, job: T, due_ms: int, *, attempt: int) -> None:
+        """Let a job wait again. Its last run follows all other jobs: it may be polling for one."""
+        if attempt >= SKIPPED_WAITS_MAX:
+            self._last_runs.append(job)
+        else:
+            self._push(job, due_ms + self.now.ahead_ms, self.now.chain_length)
 
     def _push(self, job: T, time_ms: int, chain_length: int) -> None:
         heapq.heappush(self._heap, (time_ms, next(self._numbers), chain_length, job))
@@ -81,9 +88,11 @@ class SkippedWaits(Generic[T]):
 
     def take_next(self) -> T:
         """Return the earliest job, and move the clock to its time."""
+        self.note_activity()
+        if not self._heap:
+            return self._last_runs.popleft()
         time_ms, _, chain_length, job = heapq.heappop(self._heap)
         if time_ms > self._reached_ms:
             self._reached_ms = time_ms + SAME_TIME_MS
         self.now = Moment(max(self.now.ahead_ms, time_ms - wall_ms()), chain_length)
-        self.note_activity()
         return job

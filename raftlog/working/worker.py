@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from typing import Any, Final
 
@@ -23,7 +23,7 @@ from raftlog.records.fetching.broker_threads import Address
 from raftlog.records.share_groups.acquired import ACCEPTED, REJECTED, RELEASED, RENEWED, UNSTARTED
 from raftlog.records.share_groups.share_membership import SharePlace
 from raftlog.records.share_groups.share_sessions import Answer, Plan, ShareSessions
-from raftlog.records.waiting_jobs import TopicIds
+from raftlog.records.waiting_jobs import TopicIds, Unfinished
 from raftlog.system.clocks import monotonic_s, wall_ms
 from raftlog.text.display import counted
 
@@ -37,7 +37,7 @@ from .later.bulk_fetches import BulkFetches
 from .later.deleted_topics import DeletedTopics
 from .later.postponing import Postponing
 from .locks import Job, Lock, Locks
-from .skipped_waits import SKIPPED_WAITS_MAX, SkippedWaits, is_for_later
+from .skipped_waits import SKIPPED_WAITS_MAX, Moment, SkippedWaits, is_for_later
 
 TICK_S: Final = 0.1  # The longest wait while jobs run. A waiting fetch holds up acknowledgements.
 IDLE_WAIT_S: Final = 0.5  # The longest wait otherwise. On Apache Kafka, it delays a stop.
@@ -58,10 +58,10 @@ class Worker:
         handlers: Handlers,
         *,
         is_done: Callable[[], bool],
-        count_unfinished: Callable[[], int],
+        unfinished: Callable[[], Mapping[TopicPartition, Unfinished]],
     ) -> None:
         """Join the group. `is_done` is asked whenever the worker is idle. Raises Unreachable."""
-        self._count_unfinished = count_unfinished
+        self._unfinished = unfinished
         self._is_done = is_done
         self._queue = queue
         self._timeout_s = session.timeout_s
@@ -84,7 +84,8 @@ class Worker:
         self._is_finishing = False
         self._deleted_topics = DeletedTopics(session, queue.group)
         self._skipped = SkippedWaits[QueueJob](must_end=queue.must_end)
-        self._has_skipped = False
+        # In a test, the end offsets before the first skipped wait. Empty until then.
+        self._first_ends: dict[TopicPartition, int] = {}
         self._asked_s: dict[Address, float] = {}  # When the last fetch was sent to each broker.
         self._failed: deque[str] = deque(maxlen=FAILED_MAX)
         self._suspects: set[Job] = set()  # No more jobs are fetched while one of these runs.
@@ -179,7 +180,8 @@ class Worker:
         if monotonic_s() > self._alone_until_s:
             self._suspects.clear()
         while self._skipped and self._handlers.free_count and self._may_skip(plan):
-            self._has_skipped = True
+            if not self._first_ends:
+                self._first_ends = {key: each.end for key, each in self._unfinished().items()}
             self._start(self._skipped.take_next())
             self._gather_until_s = monotonic_s() + GATHER_S
         wait_s = self._gather_until_s - monotonic_s()
@@ -196,8 +198,10 @@ class Worker:
             return True
         if self._handlers.running or self._fetching or None in plan or self._unasked(plan):
             return False
+        if self._first_ends:
+            return True
         # At first, a fetch may be empty only because the broker is still loading the group's state.
-        return self._has_skipped or self._count_unfinished() <= len(skipped)
+        return sum(each.job_count for each in self._unfinished().values()) <= len(skipped)
 
     def _unasked(self, brokers: Iterable[Address | None]) -> list[Address]:
         """Return the brokers that have had no fetch since a job last arrived or ended."""
@@ -250,7 +254,8 @@ class Worker:
         if self._is_stopping:
             job.kind = UNSTARTED  # This skips the backoff for the test's next worker.
         elif isinstance(error, Retry):
-            self._skipped.add_retry(job, wall_ms() + math.ceil(error.after_s * 1000))
+            due_ms = wall_ms() + math.ceil(error.after_s * 1000)
+            self._skipped.add_retry(job, due_ms, attempt=job.attempt)
         else:
             self._handlers.start(job)
 
@@ -382,7 +387,7 @@ class Worker:
                 for offset, job in self._fetched_jobs.of(self._sessions.key(place), item):
                     lock = Lock(job, address, now_s, item.log_epoch, job.deliveries)
                     is_new = self._locks.add(place, offset, lock)
-                    if is_new and job.kind == RENEWED and self._admit(job, place, lock):
+                    if is_new and job.kind == RENEWED and self._admit(job, place, offset, lock):
                         jobs.append(job)
                 fetched += jobs
                 early_count = self._start_or_store(jobs, is_bulk=is_bulk)
@@ -395,7 +400,7 @@ class Worker:
             self._alone_until_s = now_s + ALONE_S_MAX
         self._gather_until_s = monotonic_s() + GATHER_S
 
-    def _admit(self, job: QueueJob, place: SharePlace, lock: Lock) -> bool:
+    def _admit(self, job: QueueJob, place: SharePlace, offset: int, lock: Lock) -> bool:
         """Return True if a fetched job is to be run or stored now. Otherwise take care of it."""
         assert job.record is not None
         try:
@@ -408,7 +413,10 @@ class Worker:
                     return True
                 job.kind = UNSTARTED
             elif self._queue.is_skipping and (job.due_ms > wall_ms() or is_for_later(job.record)):
-                self._skipped.add(job, job.due_ms, published=self._skipped.now)
+                # The limit of unfinished jobs may have held back one that was there from the start.
+                is_old = offset < self._first_ends.get(self._sessions.key(place), 0)
+                published = Moment() if is_old else self._skipped.now
+                self._skipped.add(job, job.due_ms, published=published)
             else:
                 return True
         except Reject as rejection:

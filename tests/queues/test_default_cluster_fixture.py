@@ -132,7 +132,7 @@ def test_only_an_endless_chain_of_jobs_is_cut(raftlog_default_cluster, monkeypat
             admin.produce("jobs", [later("daily", 1)])
 
     monkeypatch.setattr(skipped_waits, "PATIENCE_S", WAIT_S)
-    monkeypatch.setattr(skipped_waits, "SKIPPED_WAITS_MAX", 3)
+    monkeypatch.setattr(skipped_waits, "CHAIN_LENGTH_MAX", 3)
     raftlog_default_cluster.create_topic("jobs")
     with raftlog.Admin(timeout_s=WAIT_S) as admin:
         admin.produce("jobs", ["daily", *(later("once", 10 + day) for day in range(6))])
@@ -140,3 +140,35 @@ def test_only_an_endless_chain_of_jobs_is_cut(raftlog_default_cluster, monkeypat
     assert sorted(ran) == ["daily"] * 4 + ["once"] * 6
     (letter,) = raftlog_default_cluster.records("dlq.g", count=1, timeout=WAIT_S)
     assert "schedule one another" in str(letter.headers)
+
+
+def test_jobs_beyond_the_limit_of_unfinished_jobs_are_no_chain(
+    raftlog_default_cluster, monkeypatch
+):
+    ran = []
+    monkeypatch.setattr(skipped_waits, "CHAIN_LENGTH_MAX", 1)
+    monkeypatch.setattr(skipped_waits, "PATIENCE_S", 0.2)
+    raftlog_default_cluster.create_topic("jobs")
+    with raftlog.Admin(timeout_s=WAIT_S) as admin:
+        admin.alter_configs("group", "g", configs={"share.partition.max.record.locks": 100})
+        admin.produce("jobs", [later("once", 1)] * 105)
+    raftlog.work("jobs", ran.append, group="g", until_empty=True)
+    assert len(ran) == 105
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_a_job_can_poll_for_a_much_later_one(raftlog_default_cluster, monkeypatch, ordered):
+    ran = []
+
+    def handle(job: raftlog.JobRecord[str]) -> None:
+        if job.data == "ship" and not ran:
+            raise raftlog.Retry(60)
+        ran.append((job.data, job.attempt))
+
+    monkeypatch.setattr(skipped_waits, "PATIENCE_S", WAIT_S)
+    monkeypatch.setattr(skipped_waits, "SKIPPED_WAITS_MAX", 3)
+    raftlog_default_cluster.create_topic("jobs", partitions=2)
+    with raftlog.Admin(timeout_s=WAIT_S) as admin:
+        admin.produce("jobs", [later("pay", 1), raftlog.Record("ship", partition=1)])
+    raftlog.work("jobs", handle, group="g", value_type=str, ordered=ordered, until_empty=True)
+    assert ran == [("pay", 1), ("ship", 3)]

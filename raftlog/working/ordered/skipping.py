@@ -36,7 +36,8 @@ class Skipping:
         if partition in self._waiting:
             return True
         if partition.holdup.due_ms:
-            self.waits.add_retry(partition, partition.holdup.due_ms)
+            attempt = partition.holdup.failures + 1
+            self.waits.add_retry(partition, partition.holdup.due_ms, attempt=attempt)
         elif due_ms := partition.first_wait_end_ms():
             try:
                 self.waits.add(partition, due_ms, published=self._published(partition))
