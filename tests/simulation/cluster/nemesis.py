@@ -86,6 +86,8 @@ class Nemesis(nemesis.Nemesis):
     def __init__(self, cluster: FragileCluster, plan: Plan) -> None:
         super().__init__(cluster, plan)
         self._deadly = 0  # How many faults are active that may end a process.
+        self._are_ports_open = asyncio.Event()  # A firewall outlasts the other faults.
+        self._are_ports_open.set()
         self.wounds = Wounds(cluster, self.kinds)
         self._acts |= {
             "crash at a write": self._crash_at_a_write,
@@ -267,6 +269,7 @@ class Nemesis(nemesis.Nemesis):
                 return
             await asyncio.sleep(fault.for_s)
             self._start(fault.nodes)
+            await self._are_ports_open.wait()
             async with asyncio.timeout(WHOLE_WAIT_S_MAX):
                 await self._cluster.wait_until_whole()
         except TimeoutError:
@@ -316,9 +319,11 @@ class Nemesis(nemesis.Nemesis):
         ]
         for source, port in blocked:
             self._cluster.network.block(source, port)
+        self._are_ports_open.clear()
         await asyncio.sleep(fault.for_s)
         for source, port in blocked:
             self._cluster.network.unblock(source, port)
+        self._are_ports_open.set()
 
     async def _flap(self, fault: Fault) -> None:
         links = both_ways([fault.nodes])
