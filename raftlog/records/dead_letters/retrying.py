@@ -18,7 +18,8 @@ from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, NotFound, Refused
+from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record
 from raftlog.system.clocks import wall_ms
@@ -118,7 +119,15 @@ class Retry:
 
         self._create(key.topic)
         if not members:
-            set_share_offsets(brokers, group, {key: PartitionClient(brokers, key).offsets().start})
+            start = PartitionClient(brokers, key).offsets().start
+            brokers.retry(lambda: self._set_start(key, start))
+
+    def _set_start(self, key: TopicPartition, offset: int) -> None:
+        try:
+            set_share_offsets(self._brokers, self._letters.group, {key: offset})
+        except NotFound as error:
+            # The leader has the new topic, but the coordinator may not know it yet.
+            raise Refused(Code.COORDINATOR_LOAD_IN_PROGRESS, f"{key}: {error}") from None
 
     def _create(self, topic: str) -> None:
         if topic not in self._letters.retry_ends:
