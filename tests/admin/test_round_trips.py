@@ -5,20 +5,37 @@ from __future__ import annotations
 import math
 import ssl
 import threading
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
 
 from raftlog import Admin
-from raftlog.client import brokers, wire
+from raftlog.client import brokers, parallel, wire
 from raftlog.codes import ApiKey
 from raftlog.local.security.authority import Authority
 from raftlog.system import sockets
 from raftlog.testing import Cluster
 from tests.in_process import outcome_of, run_here
 from tests.waiting import WAIT_S, catch_up, eventually
+
+
+class OneKeyForEachThread(deque[Any]):
+    """Without latency, a thread of `in_parallel` could take a second key before the next starts."""
+
+    def __init__(self, keys: list[Any]) -> None:
+        super().__init__(keys)
+        self._served: set[threading.Thread] = set()
+
+    def popleft(self) -> Any:
+        if threading.current_thread() in self._served:
+            raise IndexError
+        self._served.add(threading.current_thread())
+        return super().popleft()
+
+    def clear(self) -> None:
+        """Leave the keys to the threads that have not run yet."""
 
 
 class RoundTrips:
@@ -40,6 +57,7 @@ class RoundTrips:
             self.counts[own] = max(self.counts[own], self.counts[thread])
 
         patch.setattr(threading.Thread, "join", joined)
+        patch.setattr(parallel, "deque", OneKeyForEachThread)
         # On a busy machine, these times would add requests.
         patch.setattr(brokers, "BUSY_S_MAX", WAIT_S)
         patch.setattr(brokers, "CONFIRMED_S", math.inf)
