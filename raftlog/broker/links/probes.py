@@ -85,7 +85,9 @@ class Prober:
                 ApiKey.RAFTLOG_PROBE, fields, version=VERSION, timeout_ms=TIMEOUT_MS
             )
         except PeerUnreachable as error:
-            self._error = str(error)
+            # The error of a request does not name the address, but that of a new connection does.
+            self._error = str(error) if self._peer is None else None
+            self._peer = None
             self._link.is_refused |= error.is_closed_by_peer
             return
         self._error = None
@@ -95,6 +97,7 @@ class Prober:
 
     async def _connected(self) -> PeerConnection:
         if self._peer is None or self._peer.closed:
+            self._peer = None
             self._peer = await PeerConnection.open(
                 self._network,
                 *self._address,
@@ -107,5 +110,5 @@ class Prober:
 
     def _closed(self, peer: PeerConnection) -> None:
         # A container loses its address when its process ends. So no later attempt is refused.
-        if peer is self._peer and not self._background.is_busy and self._error is None:
+        if peer is self._peer and not self._background.is_busy:
             self._link.is_refused = True

@@ -606,7 +606,7 @@ class Consumer(Client):
         if found.error_code != ErrorCode.none:
             refusal = OutOfRange if found.error_code == ErrorCode.offset_out_of_range else Refused
             raise refusal(f"fetch of {self.name}: {found.error_code!r}")
-        if epoch < own_epoch and self.name == f"{self.topic}-{self.partition}":
+        if 0 <= epoch < own_epoch and self.name == f"{self.topic}-{self.partition}":
             self.recorder.report(
                 f"a fetch of {self.name} in leader epoch {epoch} was served in epoch {own_epoch}"
             )

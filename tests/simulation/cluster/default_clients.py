@@ -63,6 +63,13 @@ class Reader(DefaultClient, Consumer):
         return bool(await self.poll())
 
 
+class EpochlessReader(Reader):
+    """Like aiokafka, it names no leader epoch. So it stays with a former leader."""
+
+    def leader_epoch(self, topic: str, partition: int) -> int:
+        return -1
+
+
 class NearReader(Reader, RackAwareConsumer):
     """It reads from a follower."""
 

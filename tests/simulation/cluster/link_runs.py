@@ -136,6 +136,7 @@ class DefaultRun(Run):
             place = {"topic": TOPIC, "partition": number}
             yield clients.Writer(*self._client("writer"), **place, acks=-1, idempotent=True)
             yield clients.Reader(*self._client("reader"), **place)
+            yield clients.EpochlessReader(*self._client("epochless"), **place)
             rack = rack_of(number + 1)
             yield clients.NearReader(*self._client("near"), topic=TOPIC, partition=0, rack=rack)
             yield clients.Committer(*self._client("committer"), group=f"g{number}", topic=TOPIC)

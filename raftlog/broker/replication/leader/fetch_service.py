@@ -686,11 +686,11 @@ class FetchService:
         self, partition: Partition, limits: FetchLimits, target: FetchTarget
     ) -> bool:
         """True if a consumer is at the end of a replica that may get no more records."""
-        if limits.replica_id >= 0 or target.fetch_offset < partition.readable_end(limits):
+        if limits.replica_id != NO_NODE or target.fetch_offset < partition.readable_end(limits):
             return False
         if partition.leading is not None:
             return partition.leading.is_suspended
-        return bool(limits.rack) and (self._hosted.is_isolated or not partition.is_in_isr)
+        return self._hosted.is_isolated or not partition.is_in_isr
 
     def _nearest(self, leading: LeaderState, limits: FetchLimits, target: FetchTarget) -> NodeId:
         """Return the replica in the consumer's rack, or NO_NODE if this one should serve it."""
