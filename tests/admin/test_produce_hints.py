@@ -65,6 +65,12 @@ def test_text_may_begin_like_a_signature(text: str, encoding: str) -> None:
     assert kind_of(f"{text}\n{text}\n".encode(encoding)) is None
 
 
+def test_formats_whose_signatures_are_weak() -> None:
+    assert kind_of(b"\xff\xfb\x90\x64\0\0\0\0") == "an MP3 file"
+    assert kind_of(b"\0\1\0\0\0\x14\1\0\0\4\0\x40FFTM") == "a font"
+    assert kind_of("“NUMPY” is a library".encode("windows-1252")) is None
+
+
 @pytest.mark.parametrize("option", ["--csv", "-J", "-K:", "--key-field=a", "--encoding=latin-1"])
 def test_a_whole_input_has_no_lines(topic: str, option: str) -> None:
     assert "--whole excludes" in run_here("produce", topic, "--whole", option, status=2)[1]
