@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
-from weakref import WeakSet
+from weakref import WeakSet, ref
 
 from raftlog.client.deadlines import limited
 from raftlog.client.errors import Unreachable
@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 PRODUCERS_MAX: Final = 4
 TURN_S_MAX: Final = 1.0  # A longer call no longer counts: it may never end, or wait for another.
 DRAIN_S_MAX: Final = 0.1
-IDLE_S_MAX: Final = 300.0  # The next call closes a producer that was not used for this long.
+# An unused producer is closed. Nobody reads its log, which would fill the memory during an outage.
+IDLE_S_MAX: Final = 300.0
 
 
 @dataclass
@@ -49,6 +50,7 @@ class KeptProducers:
         self._idle: list[_Kept] = []  # The one that was used last is first.
         self._turn_ends_s: list[float] = []  # When each running call's turn ends, earliest first.
         self._lock = threading.Condition()
+        self._timer: threading.Timer | None = None
         _all.add(self)
 
     def __reduce__(self) -> tuple[type[KeptProducers], tuple[()]]:
@@ -59,6 +61,9 @@ class KeptProducers:
         with self._lock:
             self._idle.clear()
             self._idle = []  # Running calls return their producers to the old list, and drop it.
+        if timer := self._timer:
+            self._timer = None
+            timer.cancel()
 
     @contextmanager
     def turn(self) -> Iterator[None]:
@@ -132,9 +137,31 @@ class KeptProducers:
                 with self._lock:
                     idle.insert(0, kept)
                     del idle[PRODUCERS_MAX:]
+                self._start_timer()
+
+    def _start_timer(self) -> None:
+        def expire() -> None:
+            if producers := owner():
+                producers._close_unused()
+
+        if self._idle and self._timer is None:
+            # An `Admin` that is dropped without `close` must leave neither producer nor thread.
+            timer = self._timer = threading.Timer(IDLE_S_MAX, expire)
+            owner = ref(self, lambda _: timer.cancel())
+            timer.daemon = True
+            with suppress(RuntimeError):  # Python starts no thread while it exits.
+                timer.start()
+
+    def _close_unused(self) -> None:
+        since_s = monotonic_s() - IDLE_S_MAX
+        with self._lock:
+            self._idle[:] = [each for each in self._idle if each.used_s > since_s]
+            self._timer = None
+        self._start_timer()
 
     def leave_to_parent(self) -> None:
         leak(self._idle)
+        self._timer = None
         self._idle = []
         self._turn_ends_s = []
         self._lock = threading.Condition()

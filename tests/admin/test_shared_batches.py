@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import socket
+import ssl
 import subprocess
 import sys
 import threading
@@ -19,10 +21,11 @@ from opentelemetry import trace
 
 from raftlog import Admin, InvalidArgument, NotFound, Record, RecordFile, Refused, Unreachable
 from raftlog.client.topic_changes import TopicChanges
+from raftlog.client.wire import WireClient
 from raftlog.records.record import JobRecord
 from raftlog.records.sending.partitioners import librdkafka_partition
 from raftlog.testing import Cluster
-from tests.waiting import WAIT_S, until
+from tests.waiting import WAIT_S, eventually, until
 
 
 @pytest.fixture(scope="module")
@@ -240,6 +243,44 @@ def test_a_timeout_names_the_outage_and_the_counts(cluster: Cluster, admin: Admi
     admin.produce("events", ["first"])
     with cluster.kill(1), pytest.raises(Unreachable, match=r"gave up after 2 s: .*; 1 sent"):
         admin.produce("events", ["late"], delivery_timeout_s=2)
+
+
+@pytest.mark.parametrize(
+    ("api", "error"), [("InitProducerId", "UNKNOWN_SERVER_ERROR"), ("Produce", "CORRUPT_MESSAGE")]
+)
+def test_a_passing_error_fails_no_call(
+    cluster: Cluster, admin: Admin, api: str, error: str
+) -> None:
+    with cluster.fail(api, error=error, times=1):
+        admin.produce("events", ["once"])
+    assert values(cluster) == [b"once"]
+
+
+def test_a_failed_handshake_is_repeated_and_named(cluster: Cluster, admin: Admin) -> None:
+    """A broker that stops, or the proxy in front of it, closes a connection in this way."""
+
+    def connect(_session: object, server: tuple[str, int], timeout_s: float) -> WireClient:
+        login = mock.Mock()
+        login.context.wrap_socket.side_effect = error
+        with socket.create_connection(server) as opened:
+            return WireClient(*server, timeout_s=timeout_s, login=login, connected=opened)
+
+    error = ssl.SSLEOFError()
+    error.reason = "EOF"
+    admin.produce("events", [])
+    with ThreadPoolExecutor(1) as thread:
+        with mock.patch("raftlog.records.publishing.leader_link.open_connection", connect):
+            patient = thread.submit(admin.produce, "events", ["patient"])
+            with pytest.raises(Unreachable, match=r"gave up after 1 s: .* TLS handshake failed"):
+                admin.produce("events", ["hasty"], delivery_timeout_s=1)
+        patient.result()
+    assert values(cluster) == [b"patient"]
+
+
+@mock.patch("raftlog.records.kept_producers.IDLE_S_MAX", 0.05)
+def test_an_idle_producer_closes_without_a_further_call(admin: Admin) -> None:
+    admin.produce("events", iter(["v"]))
+    eventually(lambda: not admin._producers._idle)
 
 
 def test_a_wait_for_metadata_does_not_shuffle_calls(cluster: Cluster, admin: Admin) -> None:

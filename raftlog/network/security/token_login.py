@@ -78,7 +78,12 @@ class TokenClient:
 
     async def log_in(self, ask: Ask, run: RunBlocking = in_thread) -> int:
         if time.monotonic() >= self._renewed_s:
-            await run(self._renew)
+            try:
+                await run(self._renew)
+            except LoginFailed:
+                # The early renewal exists so that a short outage of the provider stops nothing.
+                if time.time() >= self._token.ends_s:
+                    raise
         await choose(ask, OAUTHBEARER)
         answer = await ask(
             ApiKey.SASL_AUTHENTICATE,
@@ -88,6 +93,7 @@ class TokenClient:
         if answer.error_code == ErrorCode.none and answer.auth_bytes:
             answer = await ask(ApiKey.SASL_AUTHENTICATE, {"auth_bytes": b"\x01"})
         if answer.error_code != ErrorCode.none:
+            self._token = Token("", 0)
             self._renewed_s = 0.0
             raise self._failure(
                 f"the login with a token from {self._url} failed: {answer.error_message}"

@@ -42,6 +42,7 @@ class LeaderLink:
         self.batches: Sequence[Batch] = ()  # Those that are on their way.
         self.used_s = monotonic_s()  # When the last of them were sent.
         self.must_reconnect = False
+        self.failure: ClientError | None = None  # Why its last attempt has failed.
         self._session = session
         self._has_fast_path = False
         self._client: WireClient | None = None

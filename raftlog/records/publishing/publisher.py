@@ -281,16 +281,17 @@ class Call:
             refresher.start()  # Its thread may have been ending when the records were queued.
             is_silent = refresher.answered_s < sent_s
             if now_s >= delivery.deadline_s:
-                is_outage = refresher.failure or (is_silent and now_s - sent_s > 2 * SLOW_S)
-                self._producer.give_up(delivery, self._outage() if is_outage else None)
+                reason = refresher.failure or self._producer.refusal_for(delivery.topic)
+                is_outage = reason or (is_silent and now_s - sent_s > 2 * SLOW_S)
+                self._producer.give_up(delivery, self._outage(reason) if is_outage else None)
             elif is_silent:
                 refresher.hurry()
                 is_overdue = now_s - sent_s >= self.publisher.brokers.timeout_s
                 if self._limit_s is None and is_overdue and refresher.is_cluster_down:
                     self._producer.give_up(delivery, refresher.failure)
 
-    def _outage(self) -> ClientError:
-        reason = self._producer.refresher.failure or "the cluster does not answer"
+    def _outage(self, failure: ClientError | None) -> ClientError:
+        reason = failure or "the cluster does not answer"
         return Unreachable(f"gave up after {self.options.delivery_timeout_s:g} s: {reason}")
 
     async def error_of(self, delivery: Delivery, *, suffix: str = "") -> Exception:

@@ -134,6 +134,9 @@ class PartitionQueue:
     def settle(self, batch: Batch, code: int, base_offset: int | None, now_s: float) -> None:
         """Apply the leader's answer, which may be NO_ANSWER."""
         self.is_sending = False
+        # The network may have damaged the batch. Old brokers also use this code for bad records.
+        if code == Code.CORRUPT_MESSAGE and not self._failure_count:
+            code = NO_ANSWER
         if not code or code == Code.DUPLICATE_SEQUENCE_NUMBER:
             self._acknowledge(batch, base_offset)
         elif code in RETRIED_CODES:

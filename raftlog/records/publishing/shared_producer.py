@@ -18,8 +18,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final, TypeAlias
 
 from raftlog.backoff import Backoff
-from raftlog.client.brokers import is_retriable
-from raftlog.client.errors import ClientError, Refused
+from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.client.known_brokers import Address
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.records.sending.producers import BATCH_BYTES_DEFAULT
@@ -81,6 +80,15 @@ class SharedProducer:
                 if link.batches and not any(piece.delivery.is_wanted(now_s) for piece in pieces):
                     link.abort()
 
+    def refusal_for(self, topic: Topic) -> ClientError | None:
+        """Return why a leader that answers can't be used, such as a refused login."""
+        for link in self._links.copy().values():
+            failure = link.failure
+            is_refusal = failure is not None and not isinstance(failure, Unreachable)
+            if is_refusal and link.address in topic.leaders.values():
+                return failure
+        return None
+
     def reconnect(self) -> None:
         """Let each link log in again before its next request."""
         for link in self._links.copy().values():
@@ -122,10 +130,14 @@ class SharedProducer:
         while self._await_records(link, lane):
             try:
                 self._send(link, lane)
+                link.failure = None
                 backoff.reset()
             except Exception as error:
                 link.close()
-                if not is_retriable(error, RETRIED_CODES):
+                # A broker that is starting or stopping can also fail a handshake or a login.
+                if isinstance(error, ClientError) and not isinstance(error, NotAuthorized):
+                    link.failure = error
+                else:
                     self._fail_route(link, lane, error)
                 self._settle(link, [UNANSWERED] * len(link.batches))
                 self.refresher.hurry()
@@ -207,7 +219,7 @@ class SharedProducer:
             self.refresher.hurry()
 
     def _fail_route(self, link: LeaderLink, lane: int, error: Exception) -> None:
-        """Fail the calls that need a link, after an error such as a refused login."""
+        """Fail the calls that need a link, after an error such as a missing right."""
         with self._lock:
             pieces = [
                 piece

@@ -46,6 +46,7 @@ class ConnectionWatch:
         self._logger = logger
         self._sockets: dict[str, tuple[int, Address]] = {}  # By librdkafka's thread.
         self._until_s = -math.inf
+        self._since_s = math.inf
         self._is_running = False
         self._process_id = os.getpid()
 
@@ -55,6 +56,8 @@ class ConnectionWatch:
             self._logger.log(level, template, *arguments)
             return
         thread, _, text = arguments[-1].partition("]: ")
+        if "/bootstrap: " in text:  # With a long host name, the thread's name lacks this end.
+            thread += "/bootstrap"
         if text.endswith("-> DOWN"):
             self._sockets.pop(thread, None)
         elif found := CONNECTING.search(text):
@@ -62,6 +65,7 @@ class ConnectionWatch:
 
     def begin(self) -> None:
         """Watch until `end`, or until librdkafka's own timeout has passed."""
+        self._since_s = min(self._since_s, monotonic_s())
         self._until_s = monotonic_s() + SOCKET_TIMEOUT_S_MAX
         if not self._is_running:
             with suppress(RuntimeError):  # Python starts no thread while it exits.
@@ -69,6 +73,7 @@ class ConnectionWatch:
                 self._is_running = True
 
     def end(self) -> None:
+        self._since_s = math.inf
         self._until_s = -math.inf
 
     def forget_unsent(self) -> None:
@@ -88,8 +93,10 @@ class ConnectionWatch:
                 time.sleep(CHECK_EVERY_S)
                 # With gevent, this thread would survive a fork.
                 while monotonic_s() < self._until_s and os.getpid() == self._process_id:
-                    with suppress(ClientError, OSError):
-                        self._reset_vanished(brokers)
+                    # A job's many short waits must not cost a connection and a login each.
+                    if monotonic_s() - self._since_s >= CHECK_EVERY_S:
+                        with suppress(ClientError, OSError):
+                            self._reset_vanished(brokers)
                     time.sleep(CHECK_EVERY_S)
         finally:
             self._is_running = False

@@ -23,6 +23,8 @@ RECORD_BYTES_MAX: Final = 100_000_000  # The limit that matters is the topic's m
 # Records that are not acknowledged yet. The largest record must fit.
 QUEUE_KIB_MAX: Final = 128 * 1024
 SETUP_S_MAX: Final = 30.0  # librdkafka's default for opening a connection.
+# A producer outlives an outage. By default, it would find the broker up to 10 s after its return.
+RECONNECT_MS_MAX: Final = 500
 LINGER_MS: Final = 5
 BATCH_BYTES_DEFAULT: Final = 1_000_000  # librdkafka's batch.size.
 
@@ -35,7 +37,10 @@ def open_producer(session: Session, settings: Mapping[str, object]) -> WatchedPr
     session.reach()
     # The watch can't reset a connection that is still being opened.
     setup_s = min(max(session.timeout_s, TIMEOUT_S_DEFAULT), SETUP_S_MAX)
-    setup = {"socket.connection.setup.timeout.ms": round(1000 * setup_s)}
+    setup = {
+        "socket.connection.setup.timeout.ms": round(1000 * setup_s),
+        "reconnect.backoff.max.ms": RECONNECT_MS_MAX,
+    }
     return WatchedProducer(
         session, {**session.client_settings(), **setup, **settings}, silent_logger()
     )

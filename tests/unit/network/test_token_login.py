@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, patch
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 from joserfc import jwt
@@ -115,6 +115,23 @@ def test_tokens_of_a_provider_and_of_a_file(provider: Provider, tmp_path: Path) 
     ):
         with pytest.raises(LoginFailed, match=problem):
             wrong.fetch()
+
+
+def test_a_valid_token_outlasts_an_outage_of_its_provider(tmp_path: Path) -> None:
+    def log_in(after_s: float) -> None:
+        with patch("raftlog.network.security.token_login.time") as clock:
+            clock.monotonic.return_value = clock.time.return_value = time.time() + after_s
+            asyncio.run(tokens.log_in(AsyncMock(return_value=accepted)))
+
+    accepted = Mock(error_code=0, auth_bytes=b"", session_lifetime=0)
+    path = tmp_path / "token"
+    path.write_text(token())
+    tokens = client(path.as_uri())
+    log_in(0)
+    path.unlink()
+    log_in(500)
+    with pytest.raises(LoginFailed, match="gave no token"):
+        log_in(601)
 
 
 def test_missing_settings() -> None:
