@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from operator import attrgetter
 from typing import Final, NamedTuple, TypeAlias
 
@@ -422,8 +423,12 @@ def build_batch(header: BatchHeader, content: bytes, *, compression: Compression
     attributes = header.attributes & ~COMPRESSION_MASK | compression
     # The slice has all fields after the attributes.
     covered = _AFTER_CRC.pack(attributes, *header[6:]) + content
+    return _with_crc(covered, base_offset=header.base_offset, leader_epoch=header.leader_epoch)
+
+
+def _with_crc(covered: bytes, *, base_offset: Offset, leader_epoch: LeaderEpoch) -> bytes:
     length = len(covered) + CRC_START - PREFIX_BYTES
-    head = _BEFORE_CRC.pack(header.base_offset, length, header.leader_epoch, MAGIC, crc32c(covered))
+    head = _BEFORE_CRC.pack(base_offset, length, leader_epoch, MAGIC, crc32c(covered))
     return head + covered
 
 
@@ -451,20 +456,33 @@ def varint(number: int) -> bytes:
     return bytes(out)
 
 
-def _encode_record(record: Record, *, offset_delta: int, timestamp_delta_ms: int) -> bytes:
-    key = record.key
-    value = record.value
-    headers = record.headers
-    parts = [b"\x00", varint(timestamp_delta_ms), varint(offset_delta)]
-    parts += (_NULL_LENGTH,) if key is None else (varint(len(key)), key)
-    parts += (_NULL_LENGTH,) if value is None else (varint(len(value)), value)
-    parts.append(varint(len(headers)))
-    for name, content in headers:
-        encoded = name.encode()
-        parts += (varint(len(encoded)), encoded)
-        parts += (_NULL_LENGTH,) if content is None else (varint(len(content)), content)
-    body = b"".join(parts)
-    return varint(len(body)) + body
+# The same lengths and deltas return often. A hit needs no Python frame.
+_kept_varint: Final = lru_cache(maxsize=8192)(varint)
+
+
+def _encode_records(records: Sequence[Record], base_offset: Offset | None) -> bytes:
+    """Without `base_offset`, the records get consecutive offsets."""
+    number = _kept_varint
+    base_timestamp_ms = records[0].timestamp_ms
+    encoded: list[bytes] = []
+    for place, (offset, timestamp_ms, key, value, headers) in enumerate(records):
+        parts = [
+            b"\x00",  # No attributes.
+            number(timestamp_ms - base_timestamp_ms),
+            number(place if base_offset is None else offset - base_offset),
+            _NULL_LENGTH if key is None else number(len(key)),
+            key or b"",
+            _NULL_LENGTH if value is None else number(len(value)),
+            value or b"",
+            number(len(headers)),
+        ]
+        for name, content in headers:
+            name_bytes = name.encode()
+            parts += (number(len(name_bytes)), name_bytes)
+            parts += (_NULL_LENGTH,) if content is None else (number(len(content)), content)
+        body = b"".join(parts)
+        encoded += (number(len(body)), body)
+    return b"".join(encoded)
 
 
 def encode_batch(
@@ -490,16 +508,7 @@ def encode_batch(
     """
     assert records, "a batch has at least one record"
     base_timestamp_ms = records[0].timestamp_ms
-    content = b"".join(
-        [
-            _encode_record(
-                record,
-                offset_delta=record.offset - base_offset if keeps_offsets else delta,
-                timestamp_delta_ms=record.timestamp_ms - base_timestamp_ms,
-            )
-            for delta, record in enumerate(records)
-        ]
-    )
+    content = _encode_records(records, base_offset if keeps_offsets else None)
     attributes = (
         (CONTROL if control else 0)
         | (TRANSACTIONAL if transactional else 0)
@@ -509,27 +518,20 @@ def encode_batch(
     if max_timestamp_ms is None:
         max_timestamp_ms = max(map(_timestamp_of, records))
 
-    # `build_batch` fills in the length and the CRC.
-    header = BatchHeader(
-        base_offset=base_offset,
-        length=0,
-        leader_epoch=leader_epoch,
-        magic=MAGIC,
-        crc=0,
-        attributes=attributes,
-        last_offset_delta=records[-1].offset - base_offset if keeps_offsets else len(records) - 1,
-        base_timestamp_ms=base_timestamp_ms,
-        max_timestamp_ms=max_timestamp_ms,
-        producer_id=producer_id,
-        producer_epoch=producer_epoch,
-        base_sequence=base_sequence,
-        record_count=len(records),
+    last_offset_delta = records[-1].offset - base_offset if keeps_offsets else len(records) - 1
+    fields = _AFTER_CRC.pack(
+        attributes | compression,
+        last_offset_delta,
+        base_timestamp_ms,
+        max_timestamp_ms,
+        producer_id,
+        producer_epoch,
+        base_sequence,
+        len(records),
     )
-    return build_batch(
-        header,
-        content if compression is Compression.NONE else compress(content, compression),
-        compression=compression,
-    )
+    if compression is not Compression.NONE:
+        content = compress(content, compression)
+    return _with_crc(fields + content, base_offset=base_offset, leader_epoch=leader_epoch)
 
 
 # --- decoding -------------------------------------------------------------------------------------

@@ -24,7 +24,7 @@ from raftlog.client.topic_changes import TopicChanges
 from raftlog.ids import TopicPartition
 from raftlog.protocol import batches
 from raftlog.protocol.compression import Compression
-from raftlog.records.sending.partitioners import OF_LIBRDKAFKA, librdkafka_partition
+from raftlog.records.sending.partitioners import _HASHES, OF_LIBRDKAFKA, librdkafka_partition
 from raftlog.testing import Cluster
 from tests.seeds import seeds
 from tests.waiting import WAIT_S, eventually
@@ -202,6 +202,9 @@ def test_keys_go_where_librdkafka_puts_them(
     records = [Record("v", key=key) for key in keys]
     cluster.create_topic(partitioner, partitions=7)
     admin.produce(partitioner, records, partitioner=partitioner)
+    # Older releases of confluent-kafka do not offer the hashes.
+    with mock.patch("raftlog.records.sending.partitioners._hash_of", _HASHES.get):
+        admin.produce(partitioner, records, partitioner=partitioner)
     admin.produce(partitioner, iter(records), partitioner=partitioner)
     assert len({(each.key, each.partition) for each in cluster.records(partitioner)}) == len(keys)
 

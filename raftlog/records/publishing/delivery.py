@@ -73,6 +73,7 @@ class Delivery:
 
         self.partitions: list[int | None] = [None] * len(records)
         self.offsets: list[int | None] = [None] * len(records)
+        self.last_offsets: dict[int, int | None] = {}  # By partition.
         self.errors: dict[int, int] = {}  # The error code of each failed record.
         self.cause: Exception | None = None  # Why they have failed, if the codes do not say it.
         self.is_done = False  # None of its records is sent any more.
@@ -116,6 +117,7 @@ class Delivery:
             self.partitions[index] = piece.partition
             if base_offset is not None:
                 self.offsets[index] = base_offset + delta
+        self.last_offsets[piece.partition] = self.offsets[piece.indexes[-1]]
         self._count_answer(piece)
 
     def refuse(self, piece: Piece, code: int) -> None:

@@ -132,8 +132,7 @@ class ListSender:
         if delivery.errors:
             suffix = f"; {self._counts(failed=len(delivery.errors))}"
             raise await call.error_of(delivery, suffix=suffix)
-        last_offsets = dict(zip(delivery.partitions, delivery.offsets, strict=True))
-        for partition, offset in last_offsets.items():
+        for partition, offset in delivery.last_offsets.items():
             note_end(self.end_offsets, partition, offset)
 
     async def _warn_of_expiry(self, topic: Topic, timestamp_ms: int) -> None:

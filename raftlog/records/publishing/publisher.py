@@ -249,7 +249,11 @@ class Call:
             self._producer.submit(delivery)
             if turn is not None and is_last:
                 turn.leave()
-            await self._await_answers(delivery)
+            sent_s = monotonic_s()
+            while not delivery.is_done:
+                await self.waiter.wait(min(SLOW_S, delivery.deadline_s - monotonic_s()))
+                if not delivery.is_done:
+                    self._check_unanswered(delivery, sent_s)
         except BaseException:
             delivery.deadline_s = -math.inf
             raise
@@ -270,25 +274,21 @@ class Call:
                 )
             await self.waiter.wait(self.deadline_s - monotonic_s())
 
-    async def _await_answers(self, delivery: Delivery) -> None:
+    def _check_unanswered(self, delivery: Delivery, sent_s: float) -> None:
+        """Give up at the deadline, or earlier if the call has no limit and the cluster is down."""
         refresher = self._producer.refresher
-        sent_s = now_s = monotonic_s()
-        while not delivery.is_done:
-            await self.waiter.wait(min(SLOW_S, delivery.deadline_s - now_s))
-            if delivery.is_done:
-                return
-            now_s = monotonic_s()
-            refresher.start()  # Its thread may have been ending when the records were queued.
-            is_silent = refresher.answered_s < sent_s
-            if now_s >= delivery.deadline_s:
-                reason = refresher.failure or self._producer.refusal_for(delivery.topic)
-                is_outage = reason or (is_silent and now_s - sent_s > 2 * SLOW_S)
-                self._producer.give_up(delivery, self._outage(reason) if is_outage else None)
-            elif is_silent:
-                refresher.hurry()
-                is_overdue = now_s - sent_s >= self.publisher.brokers.timeout_s
-                if self._limit_s is None and is_overdue and refresher.is_cluster_down:
-                    self._producer.give_up(delivery, refresher.failure)
+        now_s = monotonic_s()
+        refresher.start()  # Its thread may have been ending when the records were queued.
+        is_silent = refresher.answered_s < sent_s
+        if now_s >= delivery.deadline_s:
+            reason = refresher.failure or self._producer.refusal_for(delivery.topic)
+            is_outage = reason or (is_silent and now_s - sent_s > 2 * SLOW_S)
+            self._producer.give_up(delivery, self._outage(reason) if is_outage else None)
+        elif is_silent:
+            refresher.hurry()
+            is_overdue = now_s - sent_s >= self.publisher.brokers.timeout_s
+            if self._limit_s is None and is_overdue and refresher.is_cluster_down:
+                self._producer.give_up(delivery, refresher.failure)
 
     def _outage(self, failure: ClientError | None) -> ClientError:
         reason = failure or "the cluster does not answer"

@@ -8,7 +8,8 @@ from __future__ import annotations
 import random
 import struct
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import cache
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument
@@ -94,6 +95,14 @@ _HASHES: Final = {
 _rng: Final = random.SystemRandom()  # It leaves the program's own sequence of numbers alone.
 
 
+@cache
+def _hash_of(name: str) -> Callable[[bytes, int], int]:
+    """Prefer the much faster functions that newer releases of confluent-kafka have."""
+    import confluent_kafka
+
+    return getattr(confluent_kafka, name, _HASHES[name])
+
+
 def chosen_partition(key: bytes | None, partition_count: int, partitioner: str) -> int | None:
     """Return the partition that one of OF_LIBRDKAFKA chooses, or None if any will do."""
     if partition_count == 1:
@@ -103,7 +112,7 @@ def chosen_partition(key: bytes | None, partition_count: int, partitioner: str) 
     name, _, suffix = partitioner.partition("_")
     if suffix and (key is None or (not key and name == "consistent")):
         return None
-    return _HASHES[name](key or b"", partition_count)
+    return _hash_of(name)(key or b"", partition_count)
 
 
 def partition_of(key: bytes, partition_count: int, partitioner: str) -> int | None:
