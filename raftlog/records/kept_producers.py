@@ -40,6 +40,7 @@ class _Kept:
     producer: WatchedProducer
     settings: object
     layouts: dict[str, Layout] = field(default_factory=dict)  # The layout of each used topic.
+    ready: set[str] = field(default_factory=set)  # The topics whose leaders it has looked up.
     used_s: float = 0.0
 
 
@@ -118,10 +119,11 @@ class KeptProducers:
                 session, warn=warn, batch_bytes_max=target.batch_bytes_max
             )
             kept = _Kept(opened, settings)
-        if topic not in kept.layouts:
+        if topic not in kept.ready:
             # The result is not needed, but the request makes the producer ready 0.5 s sooner.
             has_topic(kept.producer, topic, timeout_s=session.timeout_s)
             kept.layouts[topic] = layout
+            kept.ready.add(topic)
 
         is_reusable = False
         try:
@@ -130,6 +132,8 @@ class KeptProducers:
         except Unreachable:
             # With the same producer id, a broker refuses a late batch once it has a newer one.
             is_reusable = _is_drained(kept.producer)
+            # It would look for the leaders only after a second, and the next call could time out.
+            kept.ready.clear()
             raise
         finally:
             if is_reusable and options.transactional_id is None:

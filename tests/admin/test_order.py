@@ -153,6 +153,17 @@ def test_the_producer_id_outlives_a_timeout(
     assert set(numbers_in(cluster.records(topic))) == {1, 3}
 
 
+def test_a_producer_looks_for_its_leaders_after_a_timeout(
+    cluster: Cluster, admin: Admin, topic: str
+) -> None:
+    """Otherwise each call with a short limit would time out, and make the next one do so."""
+    with cluster.fail("Produce", error="NOT_ENOUGH_REPLICAS"), pytest.raises(Unreachable):
+        admin.produce(topic, iter(["1"]), delivery_timeout_s=1)
+    with mock.patch("raftlog.records.kept_producers.has_topic") as look_up, suppress(Unreachable):
+        admin.produce(topic, iter([]), delivery_timeout_s=1)
+    look_up.assert_called_once()
+
+
 def test_a_partition_client_continues_after_a_lost_answer(
     cluster: Cluster, admin: Admin, topic: str
 ) -> None:
