@@ -20,7 +20,6 @@ BATCH_HEADER_BYTES: Final = 61
 # Estimates for the lengths and deltas. A batch that turns out to be too large is split.
 RECORD_OVERHEAD_BYTES: Final = 20
 HEADER_OVERHEAD_BYTES: Final = 4
-STICKY_MS: Final = 10  # Records without keys go to one partition for this long, and fill a batch.
 
 _numbers: Final = itertools.count()
 
@@ -60,6 +59,7 @@ class Delivery:
         partitioner: str,
         timestamp_ms: int,
         deadline_s: float,
+        sticky_seed: int = 0,
     ) -> None:
         self.topic = topic
         self.records = records
@@ -68,6 +68,7 @@ class Delivery:
         self.partitioner = partitioner
         self.timestamp_ms = timestamp_ms  # For the records that have none.
         self.deadline_s = deadline_s
+        self.sticky_seed = sticky_seed  # It chooses the partition of the records without keys.
         self.number = next(_numbers)
         self.pieces: list[Piece] = []  # Those that are placed, but not queued yet.
 
@@ -93,7 +94,7 @@ class Delivery:
                 chosen = chosen_partition(record.key, count, self.partitioner)
                 if chosen is None:
                     if sticky is None:
-                        sticky = self.topic.any_partition(self.timestamp_ms // STICKY_MS)
+                        sticky = self.topic.any_partition(self.sticky_seed)
                     chosen = sticky
                 partition = chosen
             size_bytes = RECORD_OVERHEAD_BYTES + len(record.key or b"") + len(record.value or b"")

@@ -238,6 +238,7 @@ class Call:
             partitioner=partitioner,
             timestamp_ms=wall_ms(),
             deadline_s=min(self.deadline_s, monotonic_s() + self.options.delivery_timeout_s),
+            sticky_seed=self._producer.sticky_seed(),
         )
         rest = range(len(records))
         while len(rest) > RECORDS_AT_ONCE:

@@ -1,7 +1,7 @@
 """The producer whose batches concurrent calls share.
 
 Callers only queue their records. Each link to a leader has a thread, which sends one request at a
-time. The records that arrive meanwhile make the next batches, so nothing lingers.
+time. The records that arrive meanwhile make the next batches.
 
 It does not use librdkafka, which has one timeout and one epoch for all records of a producer. Calls
 with different deadlines would need different producer ids, and brokers keep no order between those.
@@ -21,7 +21,7 @@ from raftlog.backoff import Backoff
 from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.client.known_brokers import Address
 from raftlog.client.session import RETRY_PAUSE_S, Session
-from raftlog.records.sending.producers import BATCH_BYTES_DEFAULT
+from raftlog.records.sending.producers import BATCH_BYTES_DEFAULT, LINGER_MS
 from raftlog.records.sending.topics import TOPICS_MAX, UNUSED_S_MAX, Topic, Topics
 from raftlog.system.clocks import monotonic_s
 
@@ -38,6 +38,9 @@ REQUEST_BYTES: Final = BATCH_BYTES_DEFAULT  # A request of this size takes no fu
 KEEP_ALIVE_S: Final = 10.0
 # A former leader gets this long to answer. Without idempotence, a retry could write records twice.
 FORMER_LEADER_S_MAX: Final = 1.0
+# Records without keys fill the batches of one partition. They move on after the next answer.
+STICKY_S_MIN: Final = 0.01
+STICKY_S_MAX: Final = 0.1
 
 Route: TypeAlias = tuple[Address, int]  # A leader and a lane.
 
@@ -52,6 +55,13 @@ class SharedProducer:
         self._queues: dict[str, tuple[TopicQueue, int]] = {}  # Each with its lane.
         self._busy: dict[TopicQueue, int] = {}  # Those that have records.
         self._links: dict[Route, LeaderLink] = {}
+        self._answered_s = 0.0
+        self._expected_count = 0  # Callers that have their answers, and have not called again.
+        self._lingering: set[LeaderLink] = set()  # The links that wait for those callers.
+
+    def sticky_seed(self) -> int:
+        """Return a number that changes when records without keys should take another partition."""
+        return int(self._answered_s / STICKY_S_MIN) + int(monotonic_s() / STICKY_S_MAX)
 
     def submit(self, delivery: Delivery) -> None:
         """Queue a placed delivery behind all earlier ones. Its waiter is woken when it is done."""
@@ -61,6 +71,10 @@ class SharedProducer:
             queue, lane = self._queues.get(name) or self._new_queue(delivery.topic)
             self._busy[queue] = lane
             queue.add(delivery)
+            if self._expected_count:
+                self._expected_count -= 1
+            while self._lingering and not self._expected_count:
+                self._lingering.pop().waiter.wake()
         self.refresher.start()
         self._wake_links(queue, lane, partitions)
 
@@ -113,7 +127,8 @@ class SharedProducer:
             if leader is None:
                 self.refresher.hurry()
             elif link := self._links.get((leader, lane)):
-                link.waiter.wake()
+                if link not in self._lingering:
+                    link.waiter.wake()
             else:
                 threading.Thread(
                     target=self._run, args=(leader, lane), name="raftlog-producer", daemon=True
@@ -168,6 +183,8 @@ class SharedProducer:
     def _send(self, link: LeaderLink, lane: int) -> None:
         # Connect first. If that hangs, the records remain free to go to a new leader.
         link.connect()
+        if self._expected_count:
+            self._linger(link)
         with self._lock:
             link.used_s = monotonic_s()
             link.batches, without_id = self._take(link.address, lane, link.used_s)
@@ -178,6 +195,22 @@ class SharedProducer:
             with self._lock:
                 if queue.producer_id == old_id:
                     queue.producer_id = new_id
+
+    def _linger(self, link: LeaderLink) -> None:
+        """Wait briefly for the callers of the last batches, which are likely to call again.
+
+        The larger batches halve the nodes' CPU time in `scripts/bench http`.
+        """
+        until_s = monotonic_s() + LINGER_MS / 1000
+        with self._lock:
+            if self._expected_count:
+                self._lingering.add(link)
+        while link in self._lingering and (left_s := until_s - monotonic_s()) > 0:
+            link.waiter.block(left_s)
+        with self._lock:
+            if link in self._lingering:
+                self._lingering.remove(link)
+                self._expected_count = 0
 
     def _take(
         self, leader: Address, lane: int, now_s: float
@@ -214,6 +247,8 @@ class SharedProducer:
                 must_refresh |= code in RETRIED_CODES or queue.topic is not batch.topic
                 waiters += [each.delivery.waiter for each in batch.pieces if each.delivery.is_done]
             link.batches = ()
+            self._answered_s = now_s
+            self._expected_count += len(waiters)
         wake_all(waiters)
         if must_refresh:
             self.refresher.hurry()
