@@ -15,6 +15,7 @@ class Producer:
     def __init__(self, *, is_answering):
         self.is_answering = is_answering
         self.callbacks = []
+        self.watch = mock.Mock()
 
     def produce(self, topic, *, on_delivery, **record):
         self.callbacks.append(on_delivery)
