@@ -126,9 +126,11 @@ def test_writes_that_are_always_slow_stay_pipelined(tmp_path: Path, path: str) -
         async with stalled(tmp_path, path) as stall:
             await stall.write_slowly(10)
             await stall.end()
-            await stall.set_isr(1, 2)
-            await stall.write_slowly(10)
-            assert stall.appended == 20
+            for appended in (20, 30, 40):
+                await stall.set_isr(1, 2)
+                await stall.write_slowly(10)
+                assert stall.appended == appended
+                await stall.end()
 
     virtual_time.run(main())
 
