@@ -57,8 +57,11 @@ def hidden_listeners(settings: Settings) -> list[HiddenListener]:
         loopback = addresses_of(host)
         others = _controller_hosts(settings) - own_names
         remote = sorted(other for other in others if not _are_loopback(addresses_of(other)))
-        if not remote and (others or DEBIAN_ADDRESS not in loopback):
+        has_local_controllers = len(remote) < len(others)
+        if has_local_controllers and not any(map(addresses_of, remote)):
             continue  # These are aliases for a cluster on one machine.
+        if not others and DEBIAN_ADDRESS not in loopback:
+            continue  # The user has chosen loopback for a single machine.
 
         addresses: tuple[str, ...] = ()
         if settings.for_listener(name).needs_login(name):

@@ -204,11 +204,22 @@ def exposed_addresses(settings: Settings) -> list[str]:
 
 
 def _bindings(settings: Settings) -> dict[tuple[str, int], tuple[str, ...]]:
-    """Return and log where the node listens in place of its machine's own name."""
+    """Return and log where the node listens in place of its machine's own name.
+
+    Raises RaftlogError if the other nodes could never reach it.
+    """
+    from raftlog.errors import RaftlogError
     from raftlog.server.own_name import hidden_listeners
 
     hidden = hidden_listeners(settings)
     for each in hidden:
+        # After a power cut, a machine may be up before its network or its name server.
+        if each.is_for_nodes and not each.addresses:
+            raise RaftlogError(
+                f"listener {each.name}: {each.host} is {each.loopback} on this machine, and there "
+                "is no address or route for any other controller. Start the node again when there "
+                f"is one, or give {each.host} this machine's network address in /etc/hosts"
+            )
         logger.log(logging.INFO if each.addresses else logging.WARNING, "%s", each)
     return {(each.host, each.port): each.addresses for each in hidden if each.addresses}
 

@@ -10,11 +10,12 @@ import pytest
 
 from raftlog.config.loading import load
 from raftlog.config.node import Settings
+from raftlog.errors import ConfigError, RaftlogError
 from raftlog.local.files.node_files import read_properties
 from raftlog.local.nodes.new_node import prepare_node
 from raftlog.server import own_name
 from raftlog.server.own_name import ALL_ADDRESSES, hidden_listeners
-from raftlog.server.run import exposed_addresses
+from raftlog.server.run import _bindings, exposed_addresses
 
 THREE = "1@north:9093,2@south:9093,3@east:9093"
 ALLOWED = {"allow.insecure.listeners": "true"}
@@ -84,3 +85,24 @@ def test_a_single_machine_without_logins_starts_on_loopback_with_advice(
 def test_aliases_of_one_machine_are_left_alone(tmp_path: Path, hosts: dict[str, str]) -> None:
     hosts.update(south="127.0.1.2", east="127.0.1.3")
     assert places(prepared(tmp_path, secure=True)) == []
+
+
+def test_an_alias_that_was_removed_is_not_another_machine(
+    tmp_path: Path, hosts: dict[str, str]
+) -> None:
+    hosts["south"] = "127.0.1.2"
+    del hosts["east"]
+    assert places(prepared(tmp_path / "secure", secure=True)) == []
+    assert exposed_addresses(prepared(tmp_path / "plain")) == []
+
+
+def test_a_node_does_not_start_out_of_reach_while_no_other_name_resolves(
+    tmp_path: Path, hosts: dict[str, str]
+) -> None:
+    settings = prepared(tmp_path, overrides=ALLOWED)
+    del hosts["south"], hosts["east"]
+    with pytest.raises(RaftlogError, match="Start the node again") as raised:
+        _bindings(settings)
+    assert not isinstance(raised.value, ConfigError)  # After that, systemd would not try again.
+    hosts["south"] = "192.0.2.2"
+    assert _bindings(settings)["north", 9092] == ("127.0.1.1", "192.0.2.1")
