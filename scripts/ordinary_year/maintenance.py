@@ -37,7 +37,7 @@ def causes_of_stop(node: Node, *, logged_by: str) -> list[Cause]:
     return [
         Cause(
             "brokers",
-            rf"^broker {node.node_id} .* is down",
+            rf"^broker {node.node_id} .* (is down|runs, but is fenced)",
             logged_by=logged_by,
             # librdkafka can't connect. If the stop cuts a login short, it names no address.
             logged_as=(
