@@ -63,6 +63,10 @@ class FrameConnection(asyncio.BufferedProtocol):
         return self._transport is None or self._transport.is_closing()
 
     @property
+    def has_unread_bytes(self) -> bool:
+        return self._frames.start != self._frames.end
+
+    @property
     def is_upgraded(self) -> bool:
         return self._on_frame is not None
 

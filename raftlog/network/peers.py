@@ -151,6 +151,11 @@ class PeerConnection:
         return self._protocol.active_at
 
     @property
+    def is_receiving(self) -> bool:
+        """True if only a part of a response has arrived."""
+        return self._protocol.has_unread_bytes
+
+    @property
     def versions(self) -> Mapping[int, tuple[int, int]]:
         """The lowest and highest version of each API that the node has."""
         return self._versions

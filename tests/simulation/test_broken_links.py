@@ -25,6 +25,7 @@ SAMPLE = {
     "the controller's ports are closed": ("both:ac,bc", 6),
     "all links are broken": ("both:ab,ba,ac,ca,bc,cb", 1),
 }
+SEEDS = {"FlappingLink": 4, "SlowCatchUp": 2}  # These give the nodes their hardest roles.
 # Each planted bug, and the check that must catch it.
 CAUGHT_BY = {
     "nobody-demoted": "slow failover",
@@ -32,7 +33,7 @@ CAUGHT_BY = {
     "fencing-by-hearsay-ignored": "slow failover",
     "isolated-leader-writes": "slow failover",
     "isolated-broker-keeps-clients": "slow failover",
-    "removed-follower-awaited": "slow failover",
+    "lost-joiner-awaited": "slow failover",
     "unreachable-controller-stays": "slow failover",
     "no-probation": "pause at each flap",
     "quiet-links-not-probed": "needless failover",
@@ -67,7 +68,7 @@ def test_clients_continue_and_the_cluster_heals(name):
 @pytest.mark.long
 @pytest.mark.parametrize("scene", SCENES)
 def test_scene(scene):
-    assert not scene.of_seed(1).problems
+    assert not scene.of_seed(SEEDS.get(scene.__name__, 1)).problems
 
 
 @pytest.mark.long

@@ -38,17 +38,13 @@ class LinkReporter(OccasionalWork):
         self._event_loop = asyncio.get_running_loop()
         self._due_s = 0.0
 
-    def report_if_due(self) -> None:
+    def report_if_due(self, *, is_calm: bool) -> None:
         links = self._links
-        if links.is_cut_off:
+        if links.is_cut_off or (is_calm and self._event_loop.time() < self._due_s):
             return
         if not self._is_supported():
             links.note_controller(metadata_offset=0, is_needed=False)
-        elif (
-            links.replacements
-            or self._event_loop.time() >= self._due_s
-            or any(link.is_suspect for link in links.by_peer.values())
-        ):
+        else:
             self.wake()
 
     async def _report(self) -> None:

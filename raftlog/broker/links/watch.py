@@ -62,6 +62,7 @@ class LinkWatch:
         )
         self._probers: dict[NodeId, Prober] = {}
         self._epochs: dict[NodeId, BrokerEpoch] = {}  # The registration of each such broker.
+        self._followed_offset = -1  # The metadata from which `_epochs` was made.
         self._neighbours: list[NodeId] = []
         self._broken: dict[NodeId, str] = {}
         self._background = BackgroundTasks()
@@ -81,18 +82,27 @@ class LinkWatch:
         return self._broken
 
     async def _run(self) -> None:
+        is_calm = False
         while True:
-            await self._follow_brokers()
-            self._measure()
-            self._reporter.report_if_due()
-            await self._avoid_broken_links()
-            await self._apply_isolation()
+            followed = self._replicas.leaders.followed()
+            self._follow_brokers(followed)
+            self._measure(followed)
+            was_calm = is_calm
+            is_calm = self._links.is_calm
+            self._reporter.report_if_due(is_calm=is_calm)
+            if not (is_calm and was_calm):
+                await self._avoid_broken_links()
+                await self._apply_isolation()
             # However long this takes, it counts as one tick.
             await asyncio.sleep(TICK_MS / 1000)
 
-    async def _follow_brokers(self) -> None:
+    def _follow_brokers(self, followed: frozenset[NodeId]) -> None:
         """Begin and end links. A broker that was fenced or restarted gets a new one."""
         image = self._replicas.image
+        is_complete = len(self._probers) == len(self._epochs)
+        if image.offset == self._followed_offset and is_complete:
+            return
+        self._followed_offset = image.offset
         listener = self._settings.inter_broker_listener_name
         epochs = {
             peer: broker.epoch
@@ -110,12 +120,10 @@ class LinkWatch:
             self._broken.pop(peer, None)
 
         self._neighbours = neighbours_of(self._settings.node_id, epochs)
-        used = self._replicas.leaders.followed().union(*(each.used for each in self._channels))
+        used = followed.union(*(each.used for each in self._channels))
         wanted = epochs.keys() & used.union(self._neighbours)
         for peer in sorted(wanted - self._probers.keys())[:NEW_LINKS_PER_TICK_MAX]:
             self._add_link(image.brokers[peer])
-        if gone:
-            await self._replicas.lost_peers.stop_waiting_for(gone)
 
     def _add_link(self, broker: Broker) -> None:
         peer = broker.node_id
@@ -131,13 +139,12 @@ class LinkWatch:
             on_fenced=self._links.note_fenced,
         )
 
-    def _measure(self) -> None:
+    def _measure(self, followed: frozenset[NodeId]) -> None:
         """Let a tick pass, note the progress of fetches, and probe the links that have none."""
         links = self._links
         leaders = self._replicas.leaders
         is_cut_off = self._replicas.is_cut_off
         is_controller_back = links.is_cut_off and not is_cut_off
-        followed = leaders.followed()
         links.advance(TICK_MS, is_cut_off=is_cut_off, followed=followed)
         for peer, link in links.by_peer.items():
             prober = self._probers[peer]
@@ -170,8 +177,6 @@ class LinkWatch:
         for channels in self._channels:
             channels.set_unreachable(frozenset(self._broken))
         await self._replicas.leaders.avoid(links.unreliable_leaders())
-        if newly_broken:
-            await self._replicas.lost_peers.stop_waiting_for(newly_broken)
 
     async def _apply_isolation(self) -> None:
         links = self._links
@@ -191,7 +196,7 @@ class LinkWatch:
             logger.info("this broker is no longer isolated")
             self._on_isolation(False)
         # Repeat this in each tick, because metadata from before the cut may still change roles.
-        await self._replicas.lost_peers.suspend_leadership(links.replacements)
+        await self._replicas.suspension.apply(links.replacements)
 
 
 def _log_repair(peer: NodeId, link: Link) -> None:

@@ -7,7 +7,7 @@ roles.py           applies the cluster image: which partitions to lead, follow o
 joint_appends.py   appends the batches of several producers in one write
 batch_validator.py validates sampled batches without holding the event loop
 committed.py       reads the committed records of a partition for its coordinator
-lost_peers.py      suspends the leadership of an isolated broker
+suspension.py      suspends the leadership of an isolated broker
 log_reports.py     reports the log ends of leaderless partitions to the controller
 replica_reads.py   asks other brokers for checked batches
 throttles.py       the replication quotas

@@ -30,7 +30,6 @@ from raftlog.broker.replication.leader.fetch_requests import FetchRequests
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
 from raftlog.broker.replication.leader.in_sync_fetches import Follower, InSyncFetches
 from raftlog.broker.replication.log_reports import LogReports
-from raftlog.broker.replication.lost_peers import LostPeers
 from raftlog.broker.replication.partitions.archive_interface import (
     ArchiveInterface,
     require_archive,
@@ -56,6 +55,7 @@ from raftlog.broker.replication.partitions.reads import (
 from raftlog.broker.replication.replica_reads import ReplicaReads
 from raftlog.broker.replication.roles import OnElected, OnFollows, OnResigned, ReplicaRoles
 from raftlog.broker.replication.set_aside.set_aside import SetAside
+from raftlog.broker.replication.suspension import Suspension
 from raftlog.broker.replication.throttles import ReplicationThrottles
 from raftlog.config.node import Settings
 from raftlog.core.log.intake import SampledBatch, UnopenedBatch
@@ -210,7 +210,7 @@ class ReplicaManager:
             on_unsettled=self._syncs.begin,
         )
         self.missing = self._roles.missing
-        self.lost_peers = LostPeers(self._clock, self._hosted, self._roles)
+        self.suspension = Suspension(self._hosted, self._roles)
         self.cleaner = LogCleaner(
             environment,
             settings,
@@ -309,6 +309,7 @@ class ReplicaManager:
         self.space.stop_waiting()
         self._roles.stop()
         self._background.cancel()
+        self._fetch_service.abandon()
         self._syncs.cancel()
         await self.wait_until_created()
         await self._leaders.close()
@@ -339,6 +340,7 @@ class ReplicaManager:
         self._leaders.abandon()
         self.replica_reads.close()
         self._isr_changes.abandon()
+        self._fetch_service.abandon()
         self.reports.abandon()
         self.moves.abandon()
         self.aside.abandon()
@@ -985,8 +987,6 @@ class ReplicaManager:
                 )
                 self._isr_changes.submit(partition, change)
             self._isr_changes.confirm_flush(partition)  # Perhaps no follower fetches.
-            # A replica that stalled while it was joining the ISR stops holding back the watermark.
-            partition.advance_high_watermark(now_ms=now_ms, brokers=self.image.brokers)
 
     def _stable_offset(self, name: TopicPartition) -> Offset | None:
         """Return the offset up to which the log may be compacted: no truncation goes below it."""

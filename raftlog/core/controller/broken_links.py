@@ -14,7 +14,7 @@ not fenced: it keeps its unreplicated partitions, and follows the leaders that i
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from raftlog.config.node import Settings
@@ -154,7 +154,8 @@ def _change(
 ) -> r.PartitionChangeRecord | None:
     partition = topic.partitions[partition_id]
     min_insync_replicas = min_insync_replicas_of(image, settings, topic.name)
-    leader = _best_leader(image, partition, topology, min_insync_replicas)
+    choice = _Choice(image, partition, topology, min_insync_replicas)
+    leader = choice.leader()
     if leader == NO_NODE:
         return None
     record = change_partition(
@@ -164,47 +165,58 @@ def _change(
         acceptable=lambda node_id: node_id == leader,
         isr_min=isr_min_of(image, settings, topic.name),
         brokers=image.brokers,
-        isr=_isr_under(leader, partition, topology),
+        isr=choice.isr_under(leader),
     )
     # The change may also complete a reassignment that removes this leader.
     return None if record is None or record.leader == NO_NODE else record
 
 
-def _best_leader(
-    image: MetadataImage, partition: Partition, topology: Topology, min_insync_replicas: int
-) -> NodeId:
-    """Return the member of the ISR that should lead, or NO_NODE if none has enough followers."""
+class _Choice(NamedTuple):
+    """Chooses the leader and the ISR of one partition."""
 
-    def copies(members: Collection[NodeId]) -> int:
-        return separate_copies(members, adding=partition.adding, brokers=image.brokers)
+    image: MetadataImage
+    partition: Partition
+    topology: Topology
+    min_insync_replicas: int
 
-    def live_isr_under(leader: NodeId) -> frozenset[NodeId]:
-        # A member without recent heartbeats may be fenced in a moment.
-        return topology.live.intersection(_isr_under(leader, partition, topology))
+    def leader(self) -> NodeId:
+        """Return the best member of the ISR, or NO_NODE if too few replicas reach any of them."""
+        partition = self.partition
+        candidates = [
+            node_id
+            for node_id in partition.replicas
+            if node_id in partition.isr
+            and node_id in self.topology.live
+            and may_lead(self.image, partition, node_id)
+            and self._is_enough(self._reaching(node_id, partition.replicas))
+        ]
+        return max(candidates, key=self._rank, default=NO_NODE)
 
-    def rank(node_id: NodeId) -> tuple[int, ...]:
-        isr_size = len(live_isr_under(node_id))
+    def isr_under(self, leader: NodeId) -> Sequence[NodeId]:
+        """Return the new ISR. It stays as it is until enough other replicas have joined."""
+        members = self._reaching(leader, self.partition.isr)
+        return members if self._is_enough(members) else self.partition.isr
+
+    def _rank(self, leader: NodeId) -> tuple[int, ...]:
+        members = self._reaching(leader, self.partition.isr)
+        live_count = len(self.topology.live.intersection(members))
         return (
-            isr_size > 1,
-            node_id not in topology.demoted,
-            node_id == partition.leader,
+            self._is_enough(members),
+            live_count > 1,
+            leader not in self.topology.demoted,
+            leader == self.partition.leader,
             # A follower that still fetches also has the newest records with acks=1.
-            (node_id, partition.leader) not in topology.broken,
-            isr_size,
+            (leader, self.partition.leader) not in self.topology.broken,
+            live_count,
         )
 
-    copies_min = min(min_insync_replicas, copies(partition.isr))
-    candidates = [
-        node_id
-        for node_id in partition.replicas
-        if node_id in partition.isr
-        and node_id in topology.live
-        and may_lead(image, partition, node_id)
-        and copies(live_isr_under(node_id)) >= copies_min
-    ]
-    return max(candidates, key=rank, default=NO_NODE)
+    def _reaching(self, leader: NodeId, replicas: Iterable[NodeId]) -> list[NodeId]:
+        return [each for each in replicas if (each, leader) not in self.topology.broken]
 
+    def _is_enough(self, replicas: Iterable[NodeId]) -> bool:
+        # A broker without recent heartbeats may be fenced in a moment.
+        live = self.topology.live.intersection(replicas)
+        return self._copies(live) >= min(self.min_insync_replicas, self._copies(self.partition.isr))
 
-def _isr_under(leader: NodeId, partition: Partition, topology: Topology) -> list[NodeId]:
-    """Return the members of the ISR that reach this leader, with the leader itself."""
-    return [member for member in partition.isr if (member, leader) not in topology.broken]
+    def _copies(self, replicas: Collection[NodeId]) -> int:
+        return separate_copies(replicas, adding=self.partition.adding, brokers=self.image.brokers)

@@ -42,6 +42,8 @@ from raftlog.ids import (
 
 UNKNOWN_OFFSET: Final[Offset] = -1
 LONG_AGO_MS: Final = -(2**62)
+# The high watermark waits this long for the next fetch of a follower that is about to join the ISR.
+JOIN_WAIT_MS_MIN: Final = 750
 
 
 Brokers = Mapping[NodeId, Broker]
@@ -58,6 +60,9 @@ class Progress:
     # The leader's log end at the time of the last fetch.
     leader_end_at_fetch: Offset = UNKNOWN_OFFSET
     fetched_ms: int = LONG_AGO_MS
+    # Outside the ISR: by when its next fetch must come. It may have lost its link, or stopped.
+    expected_until_ms: int = LONG_AGO_MS
+    round_ms: int = 0  # Outside the ISR: the time between its last two fetches.
 
     def is_caught_up(self, *, leader_end_offset: Offset, now_ms: int, lag_ms_max: int) -> bool:
         return self.log_end_offset == leader_end_offset or now_ms - self.caught_up_ms <= lag_ms_max
@@ -213,6 +218,13 @@ class LeaderState:
             # because under steady writes it never reaches the current end.
             progress.caught_up_ms = max(progress.caught_up_ms, progress.fetched_ms)
         progress.leader_end_at_fetch = max(progress.leader_end_at_fetch, leader_end_offset)
+        if follower not in self.isr:
+            # A follower with a slow disk or link must be able to join, too.
+            round_ms = 0 if progress.fetched_ms == LONG_AGO_MS else now_ms - progress.fetched_ms
+            progress.expected_until_ms = (
+                now_ms + JOIN_WAIT_MS_MIN + min(round_ms, progress.round_ms)
+            )
+            progress.round_ms = round_ms
         progress.fetched_ms = now_ms
         progress.log_start_offset = log_start_offset
         progress.broker_epoch = broker_epoch
@@ -237,6 +249,10 @@ class LeaderState:
         ):
             progress.fetched_ms = max(progress.fetched_ms, fetched_ms)
             progress.caught_up_ms = max(progress.caught_up_ms, fetched_ms)
+
+    def expects_joiner(self, *, now_ms: int) -> bool:
+        """True while a follower outside the ISR may hold back the high watermark."""
+        return any(now_ms <= progress.expected_until_ms for progress in self.followers.values())
 
     def forget_progress(self, followers: Iterable[NodeId]) -> None:
         """Forget that these followers had caught up, unless they are in the maximal ISR.
@@ -288,6 +304,7 @@ class LeaderState:
                         now_ms=now_ms,
                         lag_ms_max=self.lag_ms_max,
                     )
+                    and now_ms <= progress.expected_until_ms
                     and self._is_eligible(node_id, progress, brokers)
                 )
             ):

@@ -141,6 +141,13 @@ class BrokerLinks:
                 elapsed_ms, session_timeout_ms=self.session_timeout_ms, is_fetched=peer in followed
             )
 
+    @property
+    def is_calm(self) -> bool:
+        """True if there is nothing to report or to act on."""
+        if self.is_cut_off or self.replacements:
+            return False
+        return not any(link.is_suspect for link in self.by_peer.values())
+
     def needs_probe(self, link: Link, *, is_neighbour: bool) -> bool:
         # Without a controller, only the responses to probes can say that this broker is fenced.
         return (self.is_cut_off and is_neighbour) or link.silent_ms >= PROBE_AFTER_MS

@@ -59,7 +59,7 @@ def check_brokers(facts: Facts) -> Iterator[Finding]:
     replicas = Counter(node for partition in facts.partitions or () for node in partition.replicas)
     most = max((len(partition.replicas) for partition in facts.partitions or ()), default=0)
     for node in sorted({*brokers, *replicas} - facts.live - facts.cut_off):
-        if node in brokers and brokers[node].runs_fenced:
+        if replicas[node] and node in brokers and brokers[node].runs_fenced:
             yield _broker_problem(
                 brokers[node],
                 f"{brokers[node]} runs, but is fenced",

@@ -47,9 +47,9 @@ def isolated_broker_keeps_clients() -> Any:
     return mock.patch.object(StaleLookups, "admit", lambda *_: True)
 
 
-@mutant("a leader waits for a follower that has left the ISR", own_run=_breaking("both:ab,ba"))
-def removed_follower_awaited() -> Any:
-    return mock.patch.object(LeaderState, "forget_progress", lambda *_: None)
+@mutant("a leader waits long for a follower outside the ISR", own_run=scenes.JoinerLost.of_seed)
+def lost_joiner_awaited() -> Any:
+    return mock.patch("raftlog.core.replication.leader.JOIN_WAIT_MS_MIN", 30_000)
 
 
 @mutant("a controller that nobody reaches fences all", own_run=_breaking("controllers:ac,bc"))

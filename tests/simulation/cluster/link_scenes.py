@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import itertools
 from typing import Any, Final
+from unittest import mock
 
 from raftlog.core.metadata.features import PROBES_FEATURE
+from raftlog.core.replication.leader import LeaderState
 from raftlog.errors import ErrorCode
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.protocol.messages import ApiKey
 from raftlog.server.broker_role import BrokerRole
-from raftlog.testing.simulation.simulated_network import LinkQuality
+from raftlog.testing.simulation.simulated_network import LinkQuality, SimulatedNetwork
 from tests.simulation.cluster import hung_disks
 from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.link_runs import (
@@ -82,6 +84,21 @@ class SecondFault(Scene):
             await self._repair()
 
 
+class JoinerLost(Scene):
+    """A follower has caught up, and stops fetching just before it would join the ISR."""
+
+    async def _strike(self) -> None:
+        outward = ("ab", "ac")
+        self._block("brokers", outward)
+        await asyncio.sleep(5)
+        with mock.patch.object(LeaderState, "propose_expansion", return_value=None):
+            self._cluster.network.heal()
+            await asyncio.sleep(6)
+            self._block("brokers", outward)
+            await self._observe("slow failover", for_s=8, pause_s_max=3)
+        self._cluster.network.heal()
+
+
 class FiveNodes(Scene):
     """Some links of one node break."""
 
@@ -142,6 +159,25 @@ class SlowCatchUp(Scene):
             await self._write_other("c", self._led_by("c"), size_bytes=100_000)
         self._set_quality("a", LinkQuality(bytes_per_s=125_000))
         await self._repair()
+
+
+class NoNewConnections(Scene):
+    """A follower returns over the connections that it has, because brokers refuse new ones."""
+
+    async def _strike(self) -> None:
+        cluster = self._cluster
+        victim = self._ids["a"]
+
+        async def refuse(right: Any, network: Any, node: Any, factory: Any, port: int) -> Any:
+            if node == victim and port in cluster.bootstrap_ports():
+                raise ConnectionRefusedError
+            return await right(network, node, factory, port)
+
+        with around(SimulatedNetwork, "connect", refuse):
+            resume = cluster.pause(victim)
+            await asyncio.sleep(4)
+            resume()
+            await self._repair()
 
 
 class UnreplicatedPartitions(Scene):

@@ -203,16 +203,24 @@ class FollowedLeaders:
         if self._must_wait(partition, following.leader):
             self._waiting[partition] = None
             return
-        route = Route(following.leader, is_for_backlogs=is_behind)
-        if route not in self._fetchers:
+        if not self._fetchers_of(following.leader):
             self._add_fetchers(following.leader)
+        route = self._route_for(following.leader, is_behind=is_behind)
         self._fetchers[route].add(partition, following.leader_epoch)
         self._routes[partition] = route
 
+    def _route_for(self, leader: NodeId, *, is_behind: bool) -> Route:
+        """A backlog shares the first connection if the leader refuses a second one."""
+        is_refused = self._fetchers[Route(leader, is_for_backlogs=True)].is_refused
+        return Route(leader, is_for_backlogs=is_behind and not is_refused)
+
     def _swap(self, route: Route, partitions: list[Partition]) -> None:
         """Move partitions from one fetcher of a leader to the other."""
+        is_behind = not route.is_for_backlogs
+        if self._route_for(route.leader, is_behind=is_behind) == route:
+            return
         for partition in partitions:
-            self._reroute(partition, is_behind=not route.is_for_backlogs)
+            self._reroute(partition, is_behind=is_behind)
         self._run_fetchers(self._hosted.image)
 
     def _reroute(self, partition: Partition, *, is_behind: bool) -> None:

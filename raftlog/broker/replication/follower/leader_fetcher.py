@@ -46,7 +46,7 @@ from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, KafkaStorageError, RaftlogError, error_for
 from raftlog.ids import EPOCH_MAX, LeaderEpoch, NodeId, TopicId
 from raftlog.network.peer_login import PeerLogin
-from raftlog.network.peers import PeerConnection, PeerUnreachable
+from raftlog.network.peers import PeerConnection, PeerRefused, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.fetch import FetchedPartition, FetchResponse, parse_fetch_response
 from raftlog.protocol.replica_fetch import FETCH_VERSION, encode_replica_fetch
@@ -144,6 +144,8 @@ class LeaderFetcher:
         # Why the leader can't be reached, until it answers again.
         self.unreachable: str | None = None
         self.fails_to_connect = False
+        # True if the leader takes no new connection, as at its limit or with an expired login.
+        self.is_refused = False
         self._is_stopped = False
         self._stays_connected = False
         self._stall = Stall(fetch_wait_ms=settings.replica_fetch_wait_max_ms)
@@ -244,9 +246,10 @@ class LeaderFetcher:
             self._connect_failures = 0
             if self._peer is not None:
                 self._peer.close()
-        if self.is_idle and self._peer is not None and (self._in_flight or not stays_connected):
-            # The broker leads nothing any more. It may be dead, so do not wait for its response.
-            self._peer.close()
+        peer = self._peer
+        if self.is_idle and peer is not None and (peer.is_receiving or not stays_connected):
+            # Nothing needs the open response, which may be large, or from a dead broker.
+            peer.close()
         if endpoint is not None and self._main is None:
             self._main = asyncio.get_running_loop().create_task(
                 lasting(self._loop, f"fetching from node {self._leader}")
@@ -294,7 +297,7 @@ class LeaderFetcher:
 
     def _lacks_connection(self) -> bool:
         """True to connect ahead: writes must not wait for a login when a replica joins the ISR."""
-        is_wanted = self._stays_connected and not self._is_for_backlogs
+        is_wanted = self._stays_connected and (self.is_refused or not self._is_for_backlogs)
         return is_wanted and (self._peer is None or self._peer.closed)
 
     def _has_due(self) -> bool:
@@ -314,10 +317,14 @@ class LeaderFetcher:
                     timeout_ms=CONNECT_TIMEOUT_MS,
                     login=self._login,
                 )
-            except PeerUnreachable:
+            except PeerUnreachable as error:
                 self.fails_to_connect = True
+                self.is_refused = error.is_closed_by_peer or isinstance(error, PeerRefused)
+                if self.is_refused and self._is_for_backlogs:
+                    self._on_misplaced([followed.partition for followed in self._all_followed()])
                 raise
             self.fails_to_connect = False
+            self.is_refused = False
             # A handshake is no progress: its small packets pass a link that drops large ones.
             self._checked_active_at = self._peer.active_at
         return self._peer

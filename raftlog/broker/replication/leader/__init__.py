@@ -7,6 +7,7 @@ fetch_service.py     checks and reads each partition of a fetch, or lets the fet
 in_sync_fetches.py   the fast path for the fetches of a follower that is in sync
 archive_fetches.py   the part of a fetch that reads from the archive
 alter_partition.py   asks the controller to change ISRs
+joiners.py           stops waiting for a follower that was about to join the ISR
 disk_syncs.py        the fsyncs that acknowledgements wait for
 successor.py         asks the controller to let another replica lead
 """

@@ -26,6 +26,7 @@ from typing import Any, Final, cast
 from raftlog.background import BackgroundTasks
 from raftlog.broker.replication.leader.alter_partition import IsrChanges
 from raftlog.broker.replication.leader.archive_fetches import ArchiveFetches
+from raftlog.broker.replication.leader.joiners import Joiners
 from raftlog.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
@@ -162,6 +163,7 @@ class FetchService:
         self._throttle = throttle
         self._on_storage_error = on_storage_error
         self._background = BackgroundTasks()
+        self._joiners = Joiners(hosted, clock)
         self._archive_fetches: ArchiveFetches | None = None  # None without an archive.
         # How many more batches may be checked in the current pass over a fetch.
         self._checks_left = 0
@@ -172,9 +174,13 @@ class FetchService:
     def use_archive(self, archive: ArchiveInterface) -> None:
         self._archive_fetches = ArchiveFetches(self._clock, archive)
 
+    def abandon(self) -> None:
+        self._joiners.abandon()
+
     async def close(self) -> None:
         """Answer all parked fetches and wait for open reads."""
         self.purgatory.close()
+        await self._joiners.close()
         if self._archive_fetches is not None:
             await self._archive_fetches.close()
         await self._background.wait()
@@ -729,6 +735,8 @@ class FetchService:
             partition.advance_high_watermark(now_ms=now_ms, brokers=brokers)
         if len(leading.isr) < len(leading.replicas):
             self.expand_isr(partition)
+            if limits.replica_id not in leading.isr:
+                self._joiners.watch(partition)
         if partition.heirs:
             self._isr_changes.confirm_flush(partition)
         if partition.delete_waits.heap:

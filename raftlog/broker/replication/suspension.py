@@ -1,37 +1,25 @@
-"""What a leader does with its partitions when it loses other brokers. broker/links/ says when."""
+"""Suspends the leaderships of an isolated broker. broker/links/ says when."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection
 
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Change, Partition
 from raftlog.broker.replication.roles import ROLES_PER_SLICE_MAX, ReplicaRoles
 from raftlog.core.replication.leader import LeaderState
-from raftlog.environment import Clock
 from raftlog.errors import NotLeaderOrFollower
 from raftlog.ids import NodeId
 
 
-class LostPeers:
-    """Neither method changes a leader or an ISR. Only committed metadata does that."""
+class Suspension:
+    """This changes no leader and no ISR. Only committed metadata does that."""
 
-    def __init__(self, clock: Clock, hosted: HostedPartitions, roles: ReplicaRoles) -> None:
-        self._clock = clock
+    def __init__(self, hosted: HostedPartitions, roles: ReplicaRoles) -> None:
         self._hosted = hosted
         self._roles = roles
 
-    async def stop_waiting_for(self, peers: Collection[NodeId]) -> None:
-        """Let high watermarks pass these followers where they were only about to join the ISR."""
-        async for partition in self._partitions():
-            if partition.leading is not None:
-                partition.leading.forget_progress(peers)
-                partition.advance_high_watermark(
-                    now_ms=self._clock.monotonic_ms(), brokers=self._hosted.image.brokers
-                )
-
-    async def suspend_leadership(self, replacements: frozenset[NodeId]) -> None:
+    async def apply(self, replacements: frozenset[NodeId]) -> None:
         """Suspend the partitions that one of `replacements` may lead by now, and resume the others.
 
         A suspended leader takes no writes and coordinates nothing. It still serves its followers,
@@ -39,7 +27,9 @@ class LostPeers:
         """
         has_begun = bool(replacements) and not self._hosted.is_isolated
         self._hosted.is_isolated = bool(replacements)
-        async for partition in self._partitions():
+        for number, partition in enumerate(list(self._hosted), 1):
+            if number % ROLES_PER_SLICE_MAX == 0:
+                await asyncio.sleep(0)
             leading = partition.leading
             state = self._hosted.image.partition(partition.name)
             # If the image is ahead of the partition, the partition is about to get a new role.
@@ -58,9 +48,3 @@ class LostPeers:
         partition.fail_waits(NotLeaderOrFollower(partition.why_suspended()))
         partition.wake_everybody()
         self._roles.tell_listeners(partition, Change.FOLLOWS, True)
-
-    async def _partitions(self) -> AsyncIterator[Partition]:
-        for number, partition in enumerate(list(self._hosted), 1):
-            if number % ROLES_PER_SLICE_MAX == 0:
-                await asyncio.sleep(0)
-            yield partition
