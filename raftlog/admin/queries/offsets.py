@@ -327,16 +327,29 @@ def choose_offsets(
     committed: Mapping[TopicPartition, int],
 ) -> dict[TopicPartition, int | ClientError]:
     """Return the chosen offset in each partition, or the error if its leader did not answer."""
-    chosen: dict[TopicPartition, int | ClientError] = {}
+    found = choose_ranges(brokers, partitions, choice, committed=committed)
+    return {key: each.start if isinstance(each, range) else each for key, each in found.items()}
+
+
+def choose_ranges(
+    brokers: Brokers,
+    partitions: Sequence[TopicPartition],
+    choice: OffsetChoice,
+    *,
+    committed: Mapping[TopicPartition, int],
+) -> dict[TopicPartition, range | ClientError]:
+    """Return the offsets from the chosen one to each partition's end. See `choose_offsets`."""
+    chosen: dict[TopicPartition, range | ClientError] = {}
     times = (EARLIEST, LATEST) if choice.time_ms is None else (EARLIEST, LATEST, choice.time_ms)
     for key, answers in offsets_at(brokers, partitions, times).items():
         if isinstance(answers, ClientError):
             chosen[key] = answers
         else:
             start, end, *at_time = (answer.offset for answer in answers)
-            chosen[key] = choice.offset_in(
+            first = choice.offset_in(
                 committed.get(key), start=start, end=end, at_time=at_time[0] if at_time else -1
             )
+            chosen[key] = range(first, end)
     return chosen
 
 

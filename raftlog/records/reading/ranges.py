@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
-from raftlog.admin.queries.offsets import OffsetChoice, bounds_of, choose_offsets, require
+from raftlog.admin.queries.offsets import (
+    OffsetChoice,
+    bounds_of,
+    choose_offsets,
+    choose_ranges,
+    require,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.ids import TopicPartition
 
@@ -21,6 +27,7 @@ class Range(NamedTuple):
     ends: Mapping[TopicPartition, int]
     bounds: Bounds  # Where to look for the `last` records.
     last: int
+    empty: frozenset[TopicPartition]  # The partitions that had nothing to read at the lookup.
 
 
 def find_range(
@@ -39,9 +46,10 @@ def find_range(
     from now on are not in the range. With `is_committed`, a partition ends before its first open
     transaction.
     """
-    starts: Mapping[TopicPartition, int] = {}
+    unread: Mapping[TopicPartition, range] = {}
     if start is not None and not last:
-        starts = require(choose_offsets(brokers, partitions, start, committed={}))
+        unread = require(choose_ranges(brokers, partitions, start, committed={}))
+    starts = {key: offsets.start for key, offsets in unread.items()}
 
     has_ends = ends_now or until_ms is not None
     bounds = bounds_of(brokers, partitions, is_committed=is_committed) if last or has_ends else {}
@@ -51,4 +59,7 @@ def find_range(
         )
         bounds = {key: (first, min(end, at_time[key])) for key, (first, end) in bounds.items()}
     ends = {key: end for key, (_, end) in bounds.items()} if has_ends else {}
-    return Range(starts, ends, bounds, last)
+    if last:
+        unread = {key: range(first, end) for key, (first, end) in bounds.items()}
+    empty = frozenset(key for key, offsets in unread.items() if not offsets)
+    return Range(starts, ends, bounds, last, empty)

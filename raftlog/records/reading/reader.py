@@ -52,6 +52,9 @@ POLL_S: Final = 0.2
 SILENCE_S_MAX: Final = 30.0
 # For a missing topic, it gives up after this time. A broker that starts may not know the topic yet.
 MISSING_S_MAX: Final = 3.0
+# It waits this long for a leader to confirm that a partition still has nothing to read. A broker
+# that is cut off never does, because it sends consumers away at the end of a partition.
+EMPTY_S_MAX: Final = 2.0
 # A rebalance waits for slow members, up to their max.poll.interval.ms. Kafka's default is 300 s.
 JOIN_S_MAX: Final = 330.0
 ID_CHECK_S: Final = 2.0  # The longest lookup of topic ids before a member gives up its partitions.
@@ -187,6 +190,7 @@ class Reader:
         self._current: tuple[Batches, Iterator[Consumed]] | None = None
         self._assigned: set[Place] | None = None
         self._ended: set[Place] = set()  # Partitions that have been read to their end.
+        self._empty: frozenset[Place] = frozenset()  # See `Range.empty`.
         # The problem of each partition whose leader can't read the next records.
         self._unreadable: dict[Place, str] = {}
         self._with_gaps: set[Place] = set()  # Partitions that lack offsets between their batches.
@@ -222,6 +226,7 @@ class Reader:
             self.assign(self._starts_of_newest(wanted.bounds, wanted.last), wanted.ends)
         else:
             self.assign(wanted.starts, wanted.ends)
+        self._empty = wanted.empty
 
     def assign(
         self,
@@ -295,6 +300,7 @@ class Reader:
         self._fetcher.assign(starts, self._ends, topic_id)
         self._assigned = set(starts)
         self._ended = set()
+        self._empty = frozenset()
         self._current = None
         self._unreadable.clear()
 
@@ -397,9 +403,10 @@ class Reader:
             if has_advanced or selection.follow or self.has_partitions != had_partitions:
                 answered_s = monotonic_s()
                 had_partitions = self.has_partitions
-            self._check_silence(
-                monotonic_s() - answered_s, SILENCE_S_MAX if had_partitions else JOIN_S_MAX
-            )
+            silence_s = monotonic_s() - answered_s
+            if silence_s > EMPTY_S_MAX and not selection.follow:
+                self._ended |= self._empty
+            self._check_silence(silence_s, SILENCE_S_MAX if had_partitions else JOIN_S_MAX)
 
     def batches(self) -> Iterator[Batches]:
         """Yield what is fetched up to the assigned ends, without unpacking it.
@@ -487,6 +494,8 @@ class Reader:
             return True
 
         self._ended.discard(key)
+        if key in self._empty:
+            self._empty -= {key}
         if isinstance(fetched, Recreated):
             self._restart_in_new_topic(fetched)
         elif not isinstance(fetched, Lost):
