@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
 from raftlog.codes import ApiKey
@@ -20,9 +21,11 @@ from raftlog.network.servers import connect
 from raftlog.protocol.messages import Fields
 
 from . import lookups
+from .known_brokers import Address, KnownBrokers
 
 TOPIC_RESOURCE: Final = 2  # The types of resources that have configs.
 BROKER_RESOURCE: Final = 4
+SILENCE_S: Final = 2.0  # A request that fails sooner was refused, or its connection was closed.
 # The highest versions that are used. Later ones name topics by their ids, or have other fields.
 VERSIONS_MAX: Final[Mapping[int, int]] = {
     ApiKey.PRODUCE: lookups.BY_NAME_VERSION_MAX,
@@ -56,7 +59,8 @@ class AsyncBrokers:
         self._timeout_ms = timeout_ms
         self._login = login
         self._leaders: dict[TopicPartition, NodeId] = {}
-        # By node id and lane. The node id None stands for the bootstrap server that answered.
+        self._known = KnownBrokers()
+        # By node id and lane. The node id None stands for any broker: see `_connect_to_any`.
         self._connections: dict[tuple[NodeId | None, Hashable], PeerConnection] = {}
         self._opening: defaultdict[tuple[NodeId | None, Hashable], asyncio.Lock] = defaultdict(
             asyncio.Lock
@@ -81,7 +85,7 @@ class AsyncBrokers:
                 options: dict[str, Any] = {"timeout_ms": self._timeout_ms, "login": self._login}
                 options["client_id"] = self._client_id if client_id is None else client_id
                 if node_id is None:
-                    self._connections[key] = await connect(self._servers, **options)
+                    self._connections[key] = await self._connect_to_any(options)
                 elif node_id in self.addresses:
                     self._connections[key] = await PeerConnection.open(
                         OsNetwork(), *self.addresses[node_id], **options
@@ -89,6 +93,37 @@ class AsyncBrokers:
                 else:
                     raise PeerUnreachable(f"broker {node_id} is not available")
             return self._connections[key]
+
+    async def _connect_to_any(self, options: Mapping[str, Any]) -> PeerConnection:
+        """Connect to the next broker of the last metadata, or else to a bootstrap server.
+
+        The brokers take turns, because one that is cut off would repeat its stale metadata.
+        """
+        for server in self._known.best_first(self._known.addresses):
+            # This connection is replaced only after an error. Then another broker comes first.
+            self._known.note_failure(server, is_silent=False)
+            with suppress(PeerUnreachable), self._watching(server), ExitStack() as unless_used:
+                opened = await PeerConnection.open(OsNetwork(), *server, **options)
+                unless_used.callback(opened.close)
+                answer = await opened.request(
+                    ApiKey.METADATA, lookups.metadata_request(()), timeout_ms=self._timeout_ms
+                )
+                if answer.cluster_id == self.cluster_id:  # The address may have a new owner.
+                    unless_used.pop_all()
+                    return opened
+        return await connect(self._servers, **options)
+
+    @contextmanager
+    def _watching(self, server: Address | None) -> Iterator[None]:
+        """Note if a server times out, so that the search for its successor does not wait for it."""
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        try:
+            yield
+        except PeerUnreachable:
+            if server is not None and loop.time() - began_s > SILENCE_S:
+                self._known.note_failure(server, is_silent=True)
+            raise
 
     def _is_open(self, node_id: NodeId | None, lane: Hashable) -> bool:
         known = self._connections.get((node_id, lane))
@@ -104,22 +139,23 @@ class AsyncBrokers:
     ) -> Fields:
         """Send a request to one broker, or to any broker if `node_id` is None."""
         try:
-            opened = await self.connection(node_id, lane=lane)
-            version = opened.version_of(api_key)
-            return await opened.request(
-                api_key,
-                fields,
-                version=min(version, VERSIONS_MAX.get(api_key, version)),
-                timeout_ms=self._timeout_ms,
-            )
+            with self._watching(None if node_id is None else self.addresses.get(node_id)):
+                opened = await self.connection(node_id, lane=lane)
+                version = opened.version_of(api_key)
+                return await opened.request(
+                    api_key,
+                    fields,
+                    version=min(version, VERSIONS_MAX.get(api_key, version)),
+                    timeout_ms=self._timeout_ms,
+                )
         except PeerUnreachable:
             self._forget_leaders()
             raise
 
     def _forget_leaders(self) -> None:
-        """Forget all leaders, and close the connection to the bootstrap server.
+        """Forget all leaders, and close the connection for metadata.
 
-        That server may be the broker that has failed, or its metadata may be out of date.
+        Its server may be the broker that has failed, or its metadata may be out of date.
         """
         self._leaders.clear()
         bootstrap = self._connections.pop((None, None), None)
@@ -131,6 +167,7 @@ class AsyncBrokers:
         answer = await self.ask(ApiKey.METADATA, lookups.metadata_request(topics))
         self.cluster_id = answer.cluster_id or ""
         self.addresses = lookups.addresses_in(answer)
+        self._known.learn(answer)
         self._leaders |= lookups.leaders_in(answer)
         return answer
 
@@ -147,6 +184,10 @@ class AsyncBrokers:
                 ErrorCode.leader_not_available, "it has no leader at the moment", about=partition
             )
         return self._leaders[partition]
+
+    def leader_address(self, partition: TopicPartition) -> Address | None:
+        """Return None if the leader is not known at the moment. This sends no request."""
+        return self.addresses.get(self._leaders.get(partition, NO_NODE))
 
     async def coordinator(self, key: str, key_type: int = lookups.GROUP) -> NodeId:
         """Return the coordinator of a group or a transactional id, or NO_NODE if there is none."""

@@ -137,6 +137,11 @@ class Logins:
             self._uses_acls = (value or "").lower() == "true"
             self._setting_ends_s = now_s() + (SETTING_MISSING_S if value is None else SETTING_S)
 
+    def _best_servers(self) -> str:
+        """Put the topic's leader first: a bootstrap server may be cut off, or may have vanished."""
+        servers = [self._topic.leader_address, *self._servers.split(",")]
+        return ",".join(dict.fromkeys(server for server in servers if server))
+
     async def _log_in(self, digest: bytes, user: str, password: str) -> PeerConnection:
         """Check a password with a new connection, and return an open connection of the user."""
         async with self._login_slots:
@@ -145,7 +150,7 @@ class Logins:
                     {**self._properties, "sasl.username": user, "sasl.password": password}
                 ).for_peers()
                 opened = await connect(
-                    self._servers, client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login
+                    self._best_servers(), client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login
                 )
             except (PeerRefused, ConfigError):
                 self._valid_until_s.pop(digest, None)

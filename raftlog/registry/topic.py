@@ -14,6 +14,7 @@ from raftlog.network.peers import PeerConnection
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.batches import Record, encode_batch
 from raftlog.system.clocks import wall_ms
+from raftlog.text.addresses import Server
 from raftlog.text.shell import shell_command
 
 CLIENT_ID: Final = "schema-registry"
@@ -47,6 +48,11 @@ class Topic:
     @property
     def cluster_id(self) -> str:
         return self._brokers.cluster_id
+
+    @property
+    def leader_address(self) -> str | None:
+        address = self._brokers.leader_address(self._partition)
+        return None if address is None else str(Server(*address))
 
     def close(self) -> None:
         self._brokers.close()
