@@ -104,7 +104,7 @@ class Quorum(NamedTuple):
     leader: int
     voters: tuple[Voter, ...]
     # Without a leader: the nodes that could not be asked, if they are enough for a quorum.
-    unheard: tuple[int, ...] = ()
+    unheard: tuple[int | str, ...] = ()  # Ids, or else addresses.
     running: tuple[int, ...] = ()  # The same for the voters whose brokers answer.
 
 

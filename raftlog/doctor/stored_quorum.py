@@ -117,6 +117,8 @@ def without_majority(path: Path, note: Missing, *, age_ms: int) -> Damage:
     when = "on the machines of the missing controllers"
     unheard = [node_id for node_id, reason in note.silent.items() if not is_refusal(reason)]
     may_work = 2 * len(unheard) > len(note.voters)
+    if may_work:
+        when += ", if they do not run"
     if may_work and is_now:
         text = f"there is no active controller within reach: node {note.node_id} has no link to "
         text += listed(sorted(unheard), "controller")

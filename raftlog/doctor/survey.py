@@ -12,7 +12,11 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from raftlog.admin.queries.cluster import configured_voters, registered_brokers
+from raftlog.admin.queries.cluster import (
+    bootstrap_controllers,
+    configured_voters,
+    registered_brokers,
+)
 from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.client.brokers import leaders_or_errors
 from raftlog.client.connecting import cluster_id_at
@@ -176,10 +180,12 @@ class Survey:
     def _ask_controllers(self) -> View:
         """Ask the controllers themselves. They may work although no broker here reaches them."""
         voters: dict[int, str] = {}
+        addresses: list[str] = []
         for node in self.brokers.node_ids()[:1]:
             with suppress(ClientError):
                 voters = configured_voters(self.brokers, node)
-        views = in_parallel(lambda node: self._ask_controller(voters[node]), voters)
+                addresses = list(voters.values()) or bootstrap_controllers(self.brokers, node)
+        views = in_parallel(self._ask_controller, addresses)
         known = [view for view in views.values() if view is not None]
         newest = max([NO_CONTROLLER, *known], key=lambda view: view.epoch)
         if newest is not NO_CONTROLLER:
@@ -190,9 +196,14 @@ class Survey:
             return View(Quorum(-1, (), running=tuple(running)))
         # Without the list of voters, assume that the brokers are the controllers.
         nodes = list(voters or self._nodes)
-        unheard = [node for node in nodes if views.get(node) is None and self._is_unheard(node)]
+        heard = {node for node, address in voters.items() if views[address] is not None}
+        unheard = [node for node in nodes if node not in heard and self._is_unheard(node)]
         if 2 * len(unheard) > len(nodes):
             return View(Quorum(-1, (), unheard=tuple(unheard)))
+        # A dynamic quorum's settings have no ids, so its controllers are named by their addresses.
+        unasked = [address for address, view in views.items() if view is None]
+        if not voters and 2 * len(unasked) > len(views):
+            return View(Quorum(-1, (), unheard=tuple(unasked)))
         return NO_CONTROLLER
 
     def _is_unheard(self, node: int) -> bool:

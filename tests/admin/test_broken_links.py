@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
 
-from raftlog import Admin
+from raftlog import Admin, Record
+from raftlog.admin.queries import cluster as cluster_queries
+from raftlog.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.admin.queries.groups import commits_of
+from raftlog.client.async_brokers import AsyncBrokers
 from raftlog.client.brokers import Brokers
+from raftlog.client.errors import Refused
 from raftlog.client.session import Session
 from raftlog.doctor.facts import Facts
 from raftlog.doctor.survey import NO_CONTROLLER, Survey
+from raftlog.errors import RaftlogError
 from raftlog.ids import TopicPartition
 from raftlog.testing import Cluster
 from tests.in_process import outcome_of
@@ -33,6 +39,18 @@ def cluster() -> Iterator[Cluster]:
 
 def address_of(cluster: Cluster, node: int) -> str:
     return cluster.bootstrap_servers.split(",")[node - 1]
+
+
+def wait_until_isolated(cluster: Cluster, node: int) -> None:
+    """Wait until a node sends away the consumers of its partition, which must be empty."""
+    key = TopicPartition("t", node - 1)
+    with Brokers(Session(cluster.bootstrap_servers, timeout_s=WAIT_S)) as brokers:
+
+        def is_refused() -> bool:
+            fetched = fetch_partitions(brokers, {key: 0}, FetchLimits(1, 1), retry_s=0)
+            return isinstance(fetched[key], Refused)
+
+        eventually(is_refused)
 
 
 def doctor_at(address: str, *, until: str) -> str:
@@ -74,9 +92,29 @@ def test_doctor_offers_no_recovery_if_it_cannot_ask_the_majority(cluster: Cluste
     assert "quorum recover" not in output
 
 
-def test_doctor_asks_the_controllers_if_no_broker_reaches_them(
+def hide_voters(monkeypatch: pytest.MonkeyPatch, cluster: Cluster) -> None:
+    """Let the brokers show the settings of a dynamic quorum."""
+    with Brokers(Session(cluster.bootstrap_servers, timeout_s=WAIT_S)) as brokers:
+        addresses = cluster_queries.configured_voters(brokers, 1).values()
+    settings = {"controller.quorum.bootstrap.servers": ",".join(addresses)}
+    monkeypatch.setattr(cluster_queries, "static_configs", lambda *_: settings)
+
+
+def test_doctor_offers_no_recovery_if_it_may_not_ask_a_dynamic_quorum(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    hide_voters(monkeypatch, cluster)
+    monkeypatch.setattr(Survey, "_view_of", lambda *_: NO_CONTROLLER)
+    monkeypatch.setattr(Survey, "_ask_controller", lambda *_: None)
+    assert "quorum recover" not in doctor_at(address_of(cluster, 1), until="no active controller")
+
+
+@pytest.mark.parametrize("is_dynamic", [False, True])
+def test_doctor_asks_the_controllers_if_no_broker_reaches_them(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_dynamic: bool
+) -> None:
+    if is_dynamic:
+        hide_voters(monkeypatch, cluster)
     monkeypatch.setattr(Survey, "_view_of", lambda *_: NO_CONTROLLER)
     session = Session(cluster.bootstrap_servers, timeout_s=WAIT_S)
 
@@ -101,3 +139,29 @@ def test_a_client_leaves_a_vanished_coordinator_that_is_its_only_address(cluster
         with cluster.pause(node):
             assert commits_of(brokers, "g") == commits
             assert commits_of(later, "g") == commits
+
+
+def test_consume_ends_although_isolated_brokers_refuse_empty_partitions(cluster: Cluster) -> None:
+    with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+        admin.produce("t", [Record(b"a", partition=0)])
+    with cluster.cut_off(1), cluster.cut_off(2):
+        wait_until_isolated(cluster, 3)
+        for options in ((), ("--offset", "-1")):
+            status, output, _ = outcome_of("-b", address_of(cluster, 1), "consume", "t", *options)
+            assert (status, output) == (0, "a\n")
+
+
+@pytest.mark.parametrize("fault", ["cut_off", "pause"])
+def test_the_client_of_the_registry_leaves_its_only_address(cluster: Cluster, fault: str) -> None:
+    node = cluster.active_controller() % 3 + 1
+    key = TopicPartition("t", node - 1)
+    brokers = AsyncBrokers(address_of(cluster, node), client_id="c", timeout_ms=3000, login=None)
+
+    async def reads_from_another_node() -> bool:
+        await brokers.fetch(key, 0, size_bytes=1)
+        return await brokers.leader(key) != node
+
+    with asyncio.Runner() as runner, closing(brokers):
+        eventually(lambda: runner.run(brokers.metadata()), ignoring=RaftlogError)
+        with getattr(cluster, fault)(node):
+            eventually(lambda: runner.run(reads_from_another_node()), ignoring=RaftlogError)

@@ -122,6 +122,12 @@ def find_voters(brokers: Brokers) -> dict[int, str]:
     return found or configured_voters(brokers, brokers.node_ids()[0])
 
 
+def bootstrap_controllers(brokers: Brokers, node_id: int) -> list[str]:
+    """Return a broker's controller.quorum.bootstrap.servers. Raises ClientError."""
+    servers = static_configs(brokers, node_id).get("controller.quorum.bootstrap.servers") or ""
+    return servers.replace(",", " ").split()
+
+
 def configured_voters(brokers: Brokers, node_id: int) -> dict[int, str]:
     """Return the addresses in a broker's controller.quorum.voters. Raises ClientError."""
     found = {}

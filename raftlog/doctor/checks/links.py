@@ -36,15 +36,8 @@ def check_cut_off(facts: Facts) -> Iterator[Finding]:
             "The node returns by itself after the repair."
         )
         fix = Fix(
-            shell_command(
-                "raftlog",
-                "configs",
-                "get",
-                "broker",
-                min(facts.live, default=node),
-                "controller.quorum.voters",
-            ),
-            f"shows the addresses that node {node} must reach",
+            shell_command("raftlog", "configs", "get", "broker", min(facts.live, default=node)),
+            f"its controller.quorum.* has the addresses that node {node} must reach",
         )
         subjects = (f"broker {node}", f"controller {controller}")
         yield Finding(Level.PROBLEM, text, meaning, (fix,), subjects, is_cause=True)
@@ -71,12 +64,16 @@ def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
         describe = shell_command(
             "raftlog", "configs", "get", "broker", leader, "advertised.listeners"
         )
+        restart = Fix(
+            start_fix(facts, leader).command,
+            f"only if you have changed that address: stop node {leader} first",
+        )
         yield Finding(
             Level.PROBLEM,
             f"{listed(followers, 'broker')} can't fetch from broker {leader}: {error}",
             f"{effect} Check the network and the firewall between them, "
             f"and the address that broker {leader} advertises to other brokers.",
-            (Fix(describe, "shows the address"), start_fix(facts, leader)),
+            (Fix(describe, "shows the address"), restart),
             (*map(str, names), f"broker {leader}"),
             is_cause=True,
         )

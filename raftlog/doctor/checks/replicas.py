@@ -98,7 +98,8 @@ def _why_lagging(facts: Facts, node: int, partitions: Sequence[Partition]) -> tu
         return f"Its replication is throttled to {int(throttle.value):,} bytes per second.", fix
     return (
         "The broker was started a short time ago and is catching up, "
-        "or its disk or network is too slow.",
+        "or its disk or network is too slow. "
+        "After repeated failures of a link, it waits up to a minute.",
         look,
     )
 
