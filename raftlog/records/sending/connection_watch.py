@@ -19,10 +19,11 @@ import re
 import socket
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from confluent_kafka import Producer
+from confluent_kafka import KafkaError, KafkaException, Producer
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.connecting import describe_cluster, has_vanished
@@ -119,3 +120,21 @@ class WatchedProducer(Producer):  # type: ignore[misc, unused-ignore]
     def __init__(self, session: Session, settings: dict[str, Any], logger: logging.Logger) -> None:
         self.watch = ConnectionWatch(session, logger)
         super().__init__(settings | {"debug": "broker"}, logger=self.watch)
+
+    def poll(self, timeout: float = -1) -> int:
+        return _serve_callbacks(super().poll, timeout)
+
+    def flush(self, timeout: float = -1) -> int:
+        return _serve_callbacks(super().flush, timeout)
+
+
+def _serve_callbacks(call: Callable[[float], int], timeout_s: float) -> int:
+    """Raise a fatal error as KafkaException.
+
+    confluent-kafka 2.16 raises the bare KafkaError, which not even `except BaseException` catches.
+    """
+    try:
+        return call(timeout_s)
+    except KafkaError as error:  # type: ignore[misc, unused-ignore]
+        fatal = error
+    raise KafkaException(fatal)  # Outside the handler, so that it does not become the context.

@@ -175,6 +175,8 @@ def test_a_waiting_consumer_is_redirected_to_a_returned_follower(tmp_path: pathl
             controller.change(0, isr=(1,))
             waiting: Any = one.manager.read(limits("rack-2", wait_ms_max=100), [target(1)])
             assert not isinstance(waiting, list)
+            # A follower returns by a fetch.
+            one.manager.require_leader("t", 0).leading.followers[2].log_end_offset = 1
             controller.change(0, isr=(1, 2))
             assert (await waiting)[0].preferred_read_replica == 2
 
