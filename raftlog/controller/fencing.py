@@ -64,6 +64,7 @@ PAUSE_GRACE_MS: Final = 1500
 # The first session of a broker that is not a voter is this many times as long as usual, because the
 # broker has to find the new active controller.
 FIRST_SESSION_FACTOR: Final = 2
+CLIENTS_HEAD_START_MS: Final = 1000  # Clients need about this long to leave an isolated broker.
 LATE_SHARE: Final = 0.75  # A heartbeat is late after this share of the session.
 
 logger = logging.getLogger(__name__)
@@ -191,6 +192,14 @@ class Fencing:
         return self._silence_timeouts.allowed_ms(
             broker.machine, usual_ms=usual_ms, now_ms=self._clock.monotonic_ms()
         )
+
+    def isolation_ms(self, broker: Broker) -> int:
+        """Return the session timeout that a broker should assume when it is cut off.
+
+        If it sent its clients away long before it is fenced, they would have nowhere to go.
+        """
+        usual_ms = timeout_ms_of(broker.features, self._settings)
+        return max(usual_ms, self._timeout_ms(broker) - CLIENTS_HEAD_START_MS)
 
     def _reconnect_ms(self, node_id: NodeId) -> int:
         """Return how long a broker may take to reconnect."""

@@ -16,7 +16,6 @@ from raftlog.core.controller.broken_links import (
     decide_avoid_links,
 )
 from raftlog.core.controller.brokers import check_broker_epoch
-from raftlog.core.controller.sessions import timeout_ms_of
 from raftlog.environment import Clock
 from raftlog.errors import ErrorCode, NotController
 from raftlog.ids import NodeId, Offset
@@ -71,7 +70,7 @@ class BrokenLinks:
         return {
             "error_code": ErrorCode.none,
             "metadata_offset": committed_offset,
-            "session_timeout_ms": timeout_ms_of(broker.features, self._settings),
+            "session_timeout_ms": self._fencing.isolation_ms(broker),
             "is_needed": any(broker.node_id not in link for link in self._topology.broken),
         }
 

@@ -74,6 +74,11 @@ class BrokerChannels:
         for node_id in sorted(node_ids & self._peers.keys()):
             self._drop(node_id)
 
+    def disconnect(self, node_id: NodeId) -> None:
+        """Close the connection to one broker. Its open requests raise PeerUnreachable."""
+        if node_id in self._peers:
+            self._drop(node_id)
+
     async def _connected(self, node_id: NodeId) -> PeerConnection:
         if node_id in self._unreachable:
             raise LinkBroken(f"the link to broker {node_id} is broken")

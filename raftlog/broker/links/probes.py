@@ -16,7 +16,7 @@ from raftlog.network.peers import PeerConnection, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.links import VERSION
 
-TIMEOUT_MS: Final = 5000
+TIMEOUT_MS: Final = 4000
 # The connection is kept open, because a new one is slow just when packets are lost.
 KEEP_OPEN_S: Final = 30.0
 # More than one Ethernet frame. A link with a wrong MTU passes small packets, but no records.
@@ -35,14 +35,19 @@ class Prober:
         own_id: NodeId,
         address: tuple[str, int],
         on_fenced: Callable[[Offset], None],
+        on_timeout: Callable[[], None],
     ) -> None:
-        """`on_fenced` gets the end of the peer's metadata if this broker is fenced there."""
+        """`on_fenced` gets the end of the peer's metadata if this broker is fenced there.
+
+        `on_timeout` is called when an open connection has brought no response.
+        """
         self._network = network
         self._login = login
         self._link = link
         self._own_id = own_id
         self._address = address
         self._on_fenced = on_fenced
+        self._on_timeout = on_timeout
         self._loop = asyncio.get_running_loop()
         self._background = BackgroundTasks()
         self._peer: PeerConnection | None = None
@@ -85,15 +90,22 @@ class Prober:
                 ApiKey.RAFTLOG_PROBE, fields, version=VERSION, timeout_ms=TIMEOUT_MS
             )
         except PeerUnreachable as error:
-            # The error of a request does not name the address, but that of a new connection does.
-            self._error = str(error) if self._peer is None else None
-            self._peer = None
-            self._link.is_refused |= error.is_closed_by_peer
+            self._failed(error)
             return
         self._error = None
         self._link.note_progress()
         if response.is_fenced:
             self._on_fenced(response.metadata_offset)
+
+    def _failed(self, error: PeerUnreachable) -> None:
+        was_connected = self._peer is not None
+        self._peer = None
+        # The error of a request does not name the address, but that of a new connection does.
+        self._error = None if was_connected else str(error)
+        if error.is_closed_by_peer:
+            self._link.is_refused = True
+        elif was_connected:
+            self._on_timeout()
 
     async def _connected(self) -> PeerConnection:
         if self._peer is None or self._peer.closed:

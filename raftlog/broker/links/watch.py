@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from raftlog.background import BackgroundTasks, lasting
@@ -16,7 +17,7 @@ from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.core.metadata.entities import Broker
 from raftlog.core.metadata.features import PROBES_FEATURE
-from raftlog.core.replication.links import TICK_MS, BrokerLinks, Link, neighbours_of
+from raftlog.core.replication.links import BROKEN_MS, TICK_MS, BrokerLinks, Link, neighbours_of
 from raftlog.environment import Environment
 from raftlog.ids import BrokerEpoch, NodeId
 
@@ -137,7 +138,18 @@ class LinkWatch:
             own_id=self._settings.node_id,
             address=(endpoint.host, endpoint.port),
             on_fenced=self._links.note_fenced,
+            on_timeout=partial(self._replace_connections, peer, link),
         )
+
+    def _replace_connections(self, peer: NodeId, link: Link) -> None:
+        """Close the other connections to a peer after that of the probes has died.
+
+        A firewall may have forgotten them all. Each would otherwise wait for its own timeout.
+        """
+        for channels in self._channels:
+            channels.disconnect(peer)
+        if link.silent_ms >= BROKEN_MS:
+            self._replicas.leaders.disconnect(peer)
 
     def _measure(self, followed: frozenset[NodeId]) -> None:
         """Let a tick pass, note the progress of fetches, and probe the links that have none."""

@@ -191,7 +191,9 @@ class BrokerLinks:
         reached_machines = {self._machine}
         out_of_reach = set(others)
         for peer, link in self.by_peer.items():
-            if link.is_refused:  # The peer is down, so it can't take over.
+            # A peer that refuses connections is down, and can't take over. But if it was silent
+            # first, the refusal may come from a firewall.
+            if link.is_refused and peer not in self.replacements:
                 out_of_reach.discard(peer)
             elif link.silent_ms > self.session_timeout_ms:
                 silent_machines.add(link.machine)

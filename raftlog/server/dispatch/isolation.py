@@ -4,6 +4,8 @@ After NOT_LEADER_OR_FOLLOWER, most clients ask the same broker for metadata agai
 long as the connection stays open. So the broker closes a connection that repeats such a request.
 It still answers each one once on a new connection: a client that knows only this broker learns the
 other addresses that way, and a last survivor stays readable.
+
+raftlog's own client repeats a request on purpose, to find out whether a broker is isolated.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from raftlog.protocol.apis import ApiKey
 # Clients send these to any broker, and need one with a controller or with current metadata.
 LOOKUP_APIS: Final = frozenset({ApiKey.METADATA, ApiKey.FIND_COORDINATOR, ApiKey.INIT_PRODUCER_ID})
 LOOKUPS_MAX: Final = 16  # Different ones for each connection.
+KCAT_START_S: Final = 0.5
 LAST_RESPONSES_MS_MAX: Final = 500
 
 
@@ -34,6 +37,13 @@ def send_away(context: RequestContext) -> ApiError | None:
         return None
     # aiokafka's transactional producer gives up for good if FindCoordinator gets no response.
     return CoordinatorNotAvailable("this broker is cut off from the cluster: ask another one")
+
+
+def _is_kcat_starting(connection: ServerConnection) -> bool:
+    """kcat repeats a request at its start, and exits if it loses its only connection."""
+    name, _ = connection.software
+    age_s = asyncio.get_running_loop().time() - connection.opened_at
+    return name == "librdkafka" and age_s < KCAT_START_S
 
 
 class StaleLookups:
@@ -56,7 +66,8 @@ class StaleLookups:
 
         answered = self._answered[connection]
         lookup = hash((context.api_key, bytes(body)))
-        if lookup in answered or len(answered) >= LOOKUPS_MAX:
+        is_repeated = lookup in answered and not _is_kcat_starting(connection)
+        if is_repeated or len(answered) >= LOOKUPS_MAX:
             return False
         answered.add(lookup)
         return True

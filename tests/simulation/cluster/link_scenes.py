@@ -161,6 +161,18 @@ class SlowCatchUp(Scene):
         await self._repair()
 
 
+class ForgottenConnections(Scene):
+    """A firewall forgets all connections between the brokers. New ones work."""
+
+    async def _strike(self) -> None:
+        cluster = self._cluster
+        for connection in cluster.network._connections.values():
+            source, _ = connection.nodes
+            if source in cluster.node_ids and connection._port in cluster.bootstrap_ports():
+                connection.is_stalled = True
+        await self._observe("slow failover", for_s=12, pause_s_max=PAUSE_S_MAX)
+
+
 class NoNewConnections(Scene):
     """A follower returns over the connections that it has, because brokers refuse new ones."""
 

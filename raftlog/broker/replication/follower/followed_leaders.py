@@ -166,6 +166,10 @@ class FollowedLeaders:
         results = [fetcher.check_progress(elapsed_ms) for fetcher in self._fetchers_of(leader)]
         return any(results)
 
+    def disconnect(self, leader: NodeId) -> None:
+        for fetcher in self._fetchers_of(leader):
+            fetcher.disconnect()
+
     def fails_to_connect(self, leader: NodeId) -> bool:
         return any(each.fails_to_connect and not each.is_idle for each in self._fetchers_of(leader))
 

@@ -266,6 +266,10 @@ class LeaderFetcher:
         self._background.cancel()
         if self._pause_timer is not None:
             self._pause_timer.cancel()
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        """Close the connection. The next fetch opens a new one."""
         if self._peer is not None:
             self._peer.close()
 

@@ -84,6 +84,15 @@ def test_one_silent_machine_of_three_isolates_nobody():
     assert not links.replacements
 
 
+def test_a_firewall_that_rejects_new_connections_does_not_end_an_isolation():
+    links = connected()
+    wait(links, 5000, is_cut_off=True)
+    for link in links.by_peer.values():
+        link.is_refused = True
+    wait(links, 5000, is_cut_off=True)
+    assert links.replacements == {2, 3}
+
+
 def test_a_large_cluster_does_not_probe_all_pairs():
     assert neighbours_of(298, set(range(1, 301)) - {298}) == [299, 300, 1, 2]
 
