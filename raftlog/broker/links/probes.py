@@ -102,10 +102,14 @@ class Prober:
         self._peer = None
         # The error of a request does not name the address, but that of a new connection does.
         self._error = None if was_connected else str(error)
-        if error.is_closed_by_peer:
-            self._link.is_refused = True
-        elif was_connected:
-            self._on_timeout()
+        if isinstance(error.__cause__, ConnectionRefusedError):
+            self._link.note_refused()
+        elif error.is_closed_by_peer:
+            self._link.note_closed()
+        else:
+            self._link.note_timeout(was_connected=was_connected)
+            if was_connected:
+                self._on_timeout()
 
     async def _connected(self) -> PeerConnection:
         if self._peer is None or self._peer.closed:
@@ -123,4 +127,4 @@ class Prober:
     def _closed(self, peer: PeerConnection) -> None:
         # A container loses its address when its process ends. So no later attempt is refused.
         if peer is self._peer and not self._background.is_busy:
-            self._link.is_refused = True
+            self._link.note_closed()

@@ -146,8 +146,10 @@ class LinkWatch:
 
         A firewall may have forgotten them all. Each would otherwise wait for its own timeout.
         """
-        for channels in self._channels:
-            channels.disconnect(peer)
+        # A repeated fetch is harmless, but a repeated dead letter is stored twice.
+        if self._links.session_timeout_ms <= BROKEN_MS:
+            for channels in self._channels:
+                channels.disconnect(peer)
         if link.silent_ms >= BROKEN_MS:
             self._replicas.leaders.disconnect(peer)
 

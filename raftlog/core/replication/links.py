@@ -60,8 +60,8 @@ class Link:
         self._lag_ms_max = lag_ms_max
         self.silent_ms = 0
         self.is_broken = False
-        # True if the peer's machine has refused or closed a connection since the last progress.
-        self.is_refused = False
+        self.is_down = False  # True if the peer's process has probably ended.
+        self._may_be_rejected = False
         self._was_heard = False
         self._was_fetched = False
         self._failure_count = 0
@@ -91,8 +91,25 @@ class Link:
     def note_progress(self) -> None:
         self.silent_ms = 0
         self.is_broken = False
-        self.is_refused = False
+        self.is_down = False
+        self._may_be_rejected = False
         self._was_heard = True
+
+    def note_timeout(self, *, was_connected: bool) -> None:
+        self._may_be_rejected = was_connected
+
+    def note_closed(self) -> None:
+        """Note that the peer has closed a connection, as happens when its process ends."""
+        self.is_down = True
+
+    def note_refused(self) -> None:
+        """Note that a new connection was refused.
+
+        If an open one fell silent just before, a firewall is rejecting them. A process that ends
+        closes its connections, and a machine that reboots first answers nothing at all.
+        """
+        if not self._may_be_rejected:
+            self.is_down = True
 
     @property
     def probation_ms(self) -> int:
@@ -191,9 +208,7 @@ class BrokerLinks:
         reached_machines = {self._machine}
         out_of_reach = set(others)
         for peer, link in self.by_peer.items():
-            # A peer that refuses connections is down, and can't take over. But if it was silent
-            # first, the refusal may come from a firewall.
-            if link.is_refused and peer not in self.replacements:
+            if link.is_down:  # It can't take over.
                 out_of_reach.discard(peer)
             elif link.silent_ms > self.session_timeout_ms:
                 silent_machines.add(link.machine)

@@ -75,7 +75,7 @@ def probes_without_padding() -> Any:
 @mutant("a last survivor believes that it is cut off", own_run=scenes.LastSurvivor.of_seed)
 def refusal_taken_for_silence() -> Any:
     never = property(lambda _: False, lambda *_: None)
-    return mock.patch.object(Link, "is_refused", never, create=True)
+    return mock.patch.object(Link, "is_down", never, create=True)
 
 
 @mutant("backlogs share a connection with other partitions", own_run=scenes.SlowCatchUp.of_seed)

@@ -84,13 +84,17 @@ def test_one_silent_machine_of_three_isolates_nobody():
     assert not links.replacements
 
 
-def test_a_firewall_that_rejects_new_connections_does_not_end_an_isolation():
+@pytest.mark.parametrize("is_reboot", [False, True], ids=["firewall", "reboot"])
+def test_refusals_end_an_isolation_unless_a_firewall_sends_them(is_reboot):
     links = connected()
     wait(links, 5000, is_cut_off=True)
     for link in links.by_peer.values():
-        link.is_refused = True
+        link.note_timeout(was_connected=True)
+        if is_reboot:
+            link.note_timeout(was_connected=False)
+        link.note_refused()
     wait(links, 5000, is_cut_off=True)
-    assert links.replacements == {2, 3}
+    assert links.replacements == (set() if is_reboot else {2, 3})
 
 
 def test_a_large_cluster_does_not_probe_all_pairs():
