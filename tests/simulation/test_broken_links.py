@@ -25,7 +25,7 @@ SAMPLE = {
     "the controller's ports are closed": ("both:ac,bc", 6),
     "all links are broken": ("both:ab,ba,ac,ca,bc,cb", 1),
 }
-SEEDS = {"FlappingLink": 4, "SlowCatchUp": 2}  # These give the nodes their hardest roles.
+SEEDS = {"FlappingLink": 4, "SlowCatchUp": 307}  # These give the nodes their hardest roles.
 # Each planted bug, and the check that must catch it.
 CAUGHT_BY = {
     "nobody-demoted": "slow failover",

@@ -15,7 +15,7 @@ from raftlog.protocol.messages import Fields
 from tests.simulation.cluster import share_workers
 from tests.simulation.cluster.clients import Client, Consumer, Producer
 from tests.simulation.cluster.groups import commit_offsets
-from tests.simulation.cluster.readers import RackAwareConsumer
+from tests.simulation.cluster.readers import NO_REPLICA, RackAwareConsumer
 from tests.simulation.cluster.transactional import TransactionalProducer
 
 REQUEST_TIMEOUT_MS: Final = 30_000
@@ -72,6 +72,12 @@ class EpochlessReader(Reader):
 
 class NearReader(Reader, RackAwareConsumer):
     """It reads from a follower."""
+
+    async def step(self) -> bool:
+        # Real clients also refresh their metadata if they are sent to a broker that it lacks.
+        if self._preferred != NO_REPLICA and self.port_of(self._preferred) is None:
+            self.forget_leader(self.topic, self.partition)
+        return await super().step()
 
 
 class Committer(DefaultClient):

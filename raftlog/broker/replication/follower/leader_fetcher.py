@@ -62,6 +62,7 @@ THROTTLED_BYTES: Final = 2**19
 # costs both brokers CPU time.
 GRACE_S: Final = 0.03
 FULL_DISK_PAUSE_MS: Final = 2000
+BACKLOG_WAIT_MS_MAX: Final = 100  # No second fetch ends this wait when a partition is added.
 
 _SESSION_ERRORS: Final = frozenset(
     {
@@ -96,6 +97,9 @@ class LeaderFetcher:
         """`on_misplaced` gets the partitions that belong to the leader's other fetcher now."""
         self._is_for_backlogs = is_for_backlogs
         self._on_misplaced = on_misplaced
+        self._wait_ms_max = settings.replica_fetch_wait_max_ms
+        if is_for_backlogs:
+            self._wait_ms_max = min(self._wait_ms_max, BACKLOG_WAIT_MS_MAX)
         self._environment = environment
         # Store the loop: before Python 3.12, `get_running_loop` makes a system call.
         self._event_loop = asyncio.get_running_loop()
@@ -352,7 +356,8 @@ class LeaderFetcher:
         """Fetch without waiting for the fetch that is parked at the leader."""
         self._due.set()
         peer = self._peer
-        if peer is None or peer.closed or not self._in_flight:
+        # A second fetch of a backlog would bring the same records again.
+        if peer is None or peer.closed or not self._in_flight or self._is_for_backlogs:
             return
         if self._in_flight >= FETCHES_IN_FLIGHT_MAX:
             self._is_overdue = True
@@ -602,7 +607,7 @@ class LeaderFetcher:
         settings = self._settings
         return encode_replica_fetch(
             asked.items(),
-            wait_ms_max=settings.replica_fetch_wait_max_ms if may_wait else 0,
+            wait_ms_max=self._wait_ms_max if may_wait else 0,
             size_bytes_min=SIZE_BYTES_MIN,
             size_bytes_max=settings.replica_fetch_response_max_bytes,
             replica_id=self._hosted.node_id,
