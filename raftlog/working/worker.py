@@ -435,9 +435,9 @@ class Worker:
             return True
         leader = self._sessions.leaders.current.get(TopicPartition(topic, job.record.partition))
         topic_id = "" if leader is None else leader.topic_id.hex
-        if not job.ids.topic:
+        if job.ids.topic in ("", topic_id):
+            # Forget the id of the due topic, which may be deleted while the job runs.
             job.ids = TopicIds(topic_id)
-        if job.ids.topic == topic_id:
             return True
         is_deleted = self._deleted_topics.is_deleted(topic, job.ids)
         if is_deleted:

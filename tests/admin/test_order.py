@@ -25,9 +25,10 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol import batches
 from raftlog.protocol.compression import Compression
 from raftlog.records.sending.partitioners import _HASHES, OF_LIBRDKAFKA, librdkafka_partition
+from raftlog.system import sockets
 from raftlog.testing import Cluster
 from tests.seeds import seeds
-from tests.waiting import WAIT_S, eventually
+from tests.waiting import WAIT_S, eventually, until
 
 PRELOADED = """
 import sys, raftlog
@@ -151,6 +152,22 @@ def test_the_producer_id_outlives_a_timeout(
     (producer,) = admin.list_producers((topic, 0))
     assert producer.producer_epoch > 0  # So the broker would refuse the late batch.
     assert set(numbers_in(cluster.records(topic))) == {1, 3}
+
+
+def test_a_cancellation_resets_the_connection(cluster: Cluster, admin: Admin, topic: str) -> None:
+    """TCP would otherwise send the request again, also behind one of another producer."""
+
+    async def cancel() -> None:
+        with cluster.delay("Produce", seconds=WAIT_S) as fault:
+            call = asyncio.create_task(admin.aproduce(topic, ["1"]))
+            await until(lambda: fault.hits)
+            call.cancel()
+            await asyncio.wait([call])
+
+    with mock.patch.object(sockets, "abort", wraps=sockets.abort) as abort:
+        asyncio.run(cancel())
+    abort.assert_called_once()
+    assert admin.produce(topic, ["2"]).count == 1
 
 
 def test_a_producer_looks_for_its_leaders_after_a_timeout(

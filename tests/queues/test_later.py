@@ -360,6 +360,29 @@ def test_the_jobs_of_a_deleted_topic_are_named_and_never_run(
     assert not [name for name in cluster.newest_image().topics if name.startswith("retry.gone")]
 
 
+@pytest.mark.filterwarnings("ignore::RuntimeWarning")
+def test_a_job_that_runs_during_the_deletion_of_all_its_topics_does_not_run_again(
+    cluster: Cluster, admin: Admin
+) -> None:
+    runs = []
+
+    def poll(job: Any) -> None:
+        runs.append(job.value)
+        if len(runs) == 2:  # It has been stored once.
+            admin.delete_topics(
+                ["purged", "retry.purged.__waiting.purged", "retry.purged.__due.purged"]
+            )
+            cluster.create_topic("purged")
+        raise Retry(1)
+
+    cluster.create_topic("purged")
+    admin.produce("purged", ["old"])
+    with working(cluster.bootstrap_servers, "purged", poll):
+        (letter,) = cluster.records("dlq.purged", count=1, timeout=WAIT_S)
+    assert "topic purged was deleted" in str(letter.headers)
+    assert runs == [b"old", b"old"]
+
+
 @pytest.mark.parametrize(("after", "after_s"), [(DAY, 86_400), (-DAY, 0), (-0.01, 0), (2, 2)])
 def test_a_retry_takes_a_timedelta_and_the_past_means_now(after: Any, after_s: int) -> None:
     assert Retry(after).after_s == after_s

@@ -256,7 +256,7 @@ class Call:
                 if not delivery.is_done:
                     self._check_unanswered(delivery, sent_s)
         except BaseException:
-            delivery.deadline_s = -math.inf
+            self._producer.cancel(delivery)
             raise
         return delivery
 

@@ -103,7 +103,8 @@ class PartitionQueue:
             self._versions.append(self._fill(topic.batch_bytes_max, now_s))
         elif not self._ruled_out_count:
             wanted = [each for each in self._versions[0] if each.delivery.is_wanted(now_s)]
-            if wanted != self._versions[0]:
+            # The last call may have been cancelled since `next_format`.
+            if wanted and wanted != self._versions[0]:
                 self._versions.insert(0, wanted)
         pieces = self._versions[self._ruled_out_count]
         self.is_sending = True

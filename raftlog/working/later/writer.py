@@ -46,7 +46,6 @@ class Writer:
         self._queue = queue
         self.created: set[LaterTopics] = set()  # They exist, and this user may use them.
         self._starts_at_earliest = False
-        self._due_ids: dict[tuple[LaterTopics, str], str] = {}
         self._clients: dict[TopicPartition, PartitionClient] = {}
 
     def prepare(self, topics: LaterTopics) -> None:
@@ -81,16 +80,11 @@ class Writer:
             logger.info("created the topic %s, for jobs for later", topic)
             brokers.retry(require_topic)
 
-    def _with_due_id(self, topics: LaterTopics, job: WaitingJob) -> WaitingJob:
-        if job.ids.due or not job.ids.topic:
-            return job
-        # A topic that was created again may have a new due topic too.
-        key = topics, job.ids.topic
-        if key not in self._due_ids:
-            if (due := identity_of(self._brokers, topics.due)) is None:
-                raise Unreachable(f"the brokers do not know the topic {topics.due}")
-            self._due_ids[key] = due.topic_id
-        return job._replace(ids=job.ids._replace(due=self._due_ids[key]))
+    def _due_id(self, topics: LaterTopics) -> str:
+        """Ask each time, because another worker may have created the topic again."""
+        if (due := identity_of(self._brokers, topics.due)) is None:
+            raise Unreachable(f"the brokers do not know the topic {topics.due}")
+        return due.topic_id
 
     def write(self, topics: LaterTopics, jobs: Iterable[WaitingJob]) -> Iterator[list[int]]:
         """Write the jobs, and yield their indexes after each batch that is stored."""
@@ -98,8 +92,13 @@ class Writer:
         now_ms = wall_ms()
         records = []
         places = []
+        due_id = None
         for index, job in enumerate(jobs):
-            records.append(self._with_due_id(topics, job).stored(now_ms=now_ms))
+            ids = job.ids
+            if ids.topic and not ids.due:
+                due_id = due_id or self._due_id(topics)
+                ids = ids._replace(due=due_id)
+            records.append(job._replace(ids=ids).stored(now_ms=now_ms))
             if self._queue.is_early(job.due_ms, now_ms=now_ms):
                 place = topics.waiting, partition_for(job.due_ms - now_ms)
             else:

@@ -102,3 +102,23 @@ def test_late_and_lost_requests_neither_reorder_nor_duplicate(seed: int) -> None
             assert bool(delivery.errors) == (delivery.records[0].key == b"bad")
         for record, offset in zip(delivery.records, delivery.offsets, strict=True):
             assert offset is None or leader.log[offset] == int(record.value or b"")
+
+
+def test_a_cancellation_just_before_a_retry_blocks_no_partition() -> None:
+    queue = TopicQueue(TOPIC)
+    delivery = Delivery(
+        TOPIC,
+        [Record(None, b"1", [])],
+        Blocking(),
+        format=Format("all", "none"),
+        partitioner="java",
+        timestamp_ms=0,
+        deadline_s=math.inf,
+    )
+    delivery.place([0])
+    queue.add(delivery)
+    queue.settle(queue.busy[0].take(TOPIC, 0), NO_ANSWER, None, 0)
+    ((partition, _),) = queue.ready(LEADER, 10)
+    delivery.deadline_s = -math.inf
+    queue.settle(partition.take(TOPIC, 10), 0, 0, 10)
+    assert not queue.busy
