@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 
 class BrokenLinks:
-    """It needs no timer, because a broker repeats its report while a link is broken."""
+    """Acts on the reports. It needs no timer: brokers repeat them while a link is broken."""
 
     def __init__(
         self, settings: Settings, clock: Clock, *, decisions: Decisions, fencing: Fencing
@@ -71,7 +71,7 @@ class BrokenLinks:
             "error_code": ErrorCode.none,
             "metadata_offset": committed_offset,
             "session_timeout_ms": self._fencing.isolation_ms(broker),
-            "is_needed": any(broker.node_id not in link for link in self._topology.broken),
+            "must_rejoin": any(broker.node_id not in ends for ends in self._topology.broken),
         }
 
     def _avoid(self, topology: Topology, committed_offset: Offset) -> None:

@@ -58,4 +58,4 @@ class ReportLinksResponse:
     metadata_offset: int = field(metadata={"kafka_type": "int64"})  # The committed end.
     session_timeout_ms: int = field(metadata={"kafka_type": "int64"})
     # True if a link between two other brokers is broken, so that ISRs need the sender at once.
-    is_needed: bool = field(metadata={"kafka_type": "bool"})
+    must_rejoin: bool = field(metadata={"kafka_type": "bool"})

@@ -20,7 +20,7 @@ DEBIAN_ADDRESS: Final = "127.0.1.1"
 ALL_ADDRESSES: Final = ("",)
 
 
-class HiddenListener(NamedTuple):
+class LoopbackListener(NamedTuple):
     """A listener for other machines, whose host is a loopback address on this one."""
 
     name: str
@@ -41,11 +41,12 @@ class HiddenListener(NamedTuple):
         )
 
 
-def hidden_listeners(settings: Settings) -> list[HiddenListener]:
+def loopback_listeners(settings: Settings) -> list[LoopbackListener]:
     """Return the listeners that the machine's own name would hide. This blocks for lookups.
 
-    One with a login listens on all addresses instead. One without needs allow.insecure.listeners,
-    and gets only the address that leads to the controllers: the machine may also have a public one.
+    A listener with a login binds all addresses instead. A listener without a login needs
+    allow.insecure.listeners. It binds only the address that leads to the controllers, because the
+    machine may also have a public one.
     """
     addresses_of = functools.cache(_addresses_of)
     of_nodes = {settings.inter_broker_listener_name, *settings.controller_listener_names}
@@ -69,7 +70,7 @@ def hidden_listeners(settings: Settings) -> list[HiddenListener]:
         elif settings.allow_insecure_listeners and (own := _own_address(remote, addresses_of)):
             addresses = (*loopback, own)
         is_for_nodes = bool(remote) and name in of_nodes
-        hidden.append(HiddenListener(name, host, port, loopback[0], is_for_nodes, addresses))
+        hidden.append(LoopbackListener(name, host, port, loopback[0], is_for_nodes, addresses))
     return hidden
 
 

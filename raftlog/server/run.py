@@ -182,7 +182,7 @@ def _import_logins() -> None:
 def exposed_addresses(settings: Settings) -> list[str]:
     """Return the addresses that other machines can reach without a login, including the metrics."""
     from raftlog.config.node import METRICS_LISTENER
-    from raftlog.server.own_name import hidden_listeners
+    from raftlog.server.own_name import loopback_listeners
 
     without_login = [
         (end.listener, str(end), end.host)
@@ -195,7 +195,7 @@ def exposed_addresses(settings: Settings) -> list[str]:
         without_login.append((METRICS_LISTENER, f"the metrics at {metrics}", metrics_host))
     if not without_login:
         return []
-    beyond_loopback = {each.name for each in hidden_listeners(settings) if each.is_for_nodes}
+    beyond_loopback = {each.name for each in loopback_listeners(settings) if each.is_for_nodes}
     return [
         address
         for listener, address, host in without_login
@@ -209,9 +209,9 @@ def _bindings(settings: Settings) -> dict[tuple[str, int], tuple[str, ...]]:
     Raises RaftlogError if the other nodes could never reach it.
     """
     from raftlog.errors import RaftlogError
-    from raftlog.server.own_name import hidden_listeners
+    from raftlog.server.own_name import loopback_listeners
 
-    hidden = hidden_listeners(settings)
+    hidden = loopback_listeners(settings)
     for each in hidden:
         # After a power cut, a machine may be up before its network or its name server.
         if each.is_for_nodes and not each.addresses:

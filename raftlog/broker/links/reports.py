@@ -38,12 +38,12 @@ class LinkReporter(OccasionalWork):
         self._event_loop = asyncio.get_running_loop()
         self._due_s = 0.0
 
-    def report_if_due(self, *, is_calm: bool) -> None:
+    def report_if_due(self, *, is_healthy: bool) -> None:
         links = self._links
-        if links.is_cut_off or (is_calm and self._event_loop.time() < self._due_s):
+        if links.is_cut_off or (is_healthy and self._event_loop.time() < self._due_s):
             return
         if not self._is_supported():
-            links.note_controller(metadata_offset=0, is_needed=False)
+            links.note_controller(metadata_offset=0, must_rejoin=False)
         else:
             self.wake()
 
@@ -72,5 +72,5 @@ class LinkReporter(OccasionalWork):
             self._due_s = self._event_loop.time() + EMPTY_REPORT_EVERY_S
         self._links.session_timeout_ms = response.session_timeout_ms
         self._links.note_controller(
-            metadata_offset=response.metadata_offset, is_needed=response.is_needed
+            metadata_offset=response.metadata_offset, must_rejoin=response.must_rejoin
         )

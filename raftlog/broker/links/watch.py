@@ -83,15 +83,15 @@ class LinkWatch:
         return self._broken
 
     async def _run(self) -> None:
-        is_calm = False
+        is_healthy = False
         while True:
             followed = self._replicas.leaders.followed()
             self._follow_brokers(followed)
             self._measure(followed)
-            was_calm = is_calm
-            is_calm = self._links.is_calm
-            self._reporter.report_if_due(is_calm=is_calm)
-            if not (is_calm and was_calm):
+            was_healthy = is_healthy
+            is_healthy = self._links.is_healthy
+            self._reporter.report_if_due(is_healthy=is_healthy)
+            if not (is_healthy and was_healthy):
                 await self._avoid_broken_links()
                 await self._apply_isolation()
             # However long this takes, it counts as one tick.
@@ -146,7 +146,7 @@ class LinkWatch:
 
         A firewall may have forgotten them all. Each would otherwise wait for its own timeout.
         """
-        # A repeated fetch is harmless, but a repeated dead letter is stored twice.
+        # A retry can store a dead letter twice. So a raised session timeout keeps these open.
         if self._links.session_timeout_ms <= BROKEN_MS:
             for channels in self._channels:
                 channels.disconnect(peer)
@@ -163,7 +163,7 @@ class LinkWatch:
         for peer, link in links.by_peer.items():
             prober = self._probers[peer]
             # Only a probe may end an isolation: a fetch does not say that this broker is fenced.
-            if leaders.check_progress(peer, TICK_MS) and not links.replacements:
+            if leaders.check_progress(peer, TICK_MS) and not links.successors:
                 link.note_progress()
             if is_controller_back and link.is_broken:
                 prober.disconnect()  # The link may be repaired, too. Do not wait for a timeout.
@@ -195,10 +195,10 @@ class LinkWatch:
     async def _apply_isolation(self) -> None:
         links = self._links
         image = self._replicas.image
-        before = links.replacements
+        before = links.successors
         others = image.brokers.keys() - {self._settings.node_id}
         links.judge_isolation(metadata_offset=image.offset, others=others)
-        if not links.replacements and not before:
+        if not links.successors and not before:
             return
         if not before:
             logger.warning(
@@ -206,11 +206,11 @@ class LinkWatch:
                 "partitions: it refuses writes to those, and sends its clients away"
             )
             self._on_isolation(True)
-        elif not links.replacements:
+        elif not links.successors:
             logger.info("this broker is no longer isolated")
             self._on_isolation(False)
         # Repeat this in each tick, because metadata from before the cut may still change roles.
-        await self._replicas.suspension.apply(links.replacements)
+        await self._replicas.suspension.apply(links.successors)
 
 
 def _log_repair(peer: NodeId, link: Link) -> None:

@@ -461,7 +461,7 @@ class ReplicaManager:
         now_ms = self._clock.monotonic_ms()
         if not internal:
             self.space.require_room(hosted, len(records), now_ms)
-        if hosted.has_lacked_room:
+        if hosted.has_refused_writes:
             self.space.require_retry_due(hosted, now_ms)
         try:
             appended = hosted.append_as_leader(

@@ -28,6 +28,7 @@ from raftlog.core.decision import ITEMS_PER_STEP, Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import separate_copies
 from raftlog.core.metadata.image import MetadataImage, Partition, Topic
+from raftlog.core.replication.links import LATE_MS
 from raftlog.ids import NO_NODE, NodeId
 
 REPORT_LIFETIME_MS: Final = 5000  # A broker with suspect links reports several times a second.
@@ -94,7 +95,8 @@ class LinkReports:
         suspects = [
             link for link in self._suspects(now_ms) if link.source in live and link.target in live
         ]
-        broken = [link for link in suspects if _is_confirmed(link, live)]
+        confirmed = {link.ends for link in suspects if _is_confirmed(link, live)}
+        broken = [link for link in suspects if link.ends in confirmed or _follows(link, confirmed)]
         demoted = self._choose_demoted(image, broken, suspects)
         self._demoted |= demoted
         pairs = frozenset(link.ends for link in broken)
@@ -130,6 +132,14 @@ def _is_confirmed(link: ReportedLink, live: Mapping[NodeId, Liveness]) -> bool:
     target = live[link.target]
     silent_ms = min(link.silent_ms, source.steady_ms, target.steady_ms)
     return link.is_broken and silent_ms >= max(source.timeout_ms, target.timeout_ms)
+
+
+def _follows(link: ReportedLink, confirmed: Collection[tuple[NodeId, NodeId]]) -> bool:
+    """True if the link is late, and the opposite direction is broken.
+
+    Both have probably failed together. A new leader must not count on this one.
+    """
+    return link.silent_ms >= LATE_MS and (link.target, link.source) in confirmed
 
 
 def decide_avoid_links(
@@ -171,6 +181,18 @@ def _change(
     return None if record is None or record.leader == NO_NODE else record
 
 
+class _Rank(NamedTuple):
+    """How well a replica would lead. An earlier field outweighs all later ones."""
+
+    has_min_isr: bool
+    has_follower: bool
+    # The leader and the followers that reach it also have the newest records with acks=1.
+    has_newest_records: bool
+    is_not_demoted: bool
+    is_current: bool
+    live_count: int
+
+
 class _Choice(NamedTuple):
     """Chooses the leader and the ISR of one partition."""
 
@@ -197,17 +219,16 @@ class _Choice(NamedTuple):
         members = self._reaching(leader, self.partition.isr)
         return members if self._is_enough(members) else self.partition.isr
 
-    def _rank(self, leader: NodeId) -> tuple[int, ...]:
+    def _rank(self, leader: NodeId) -> _Rank:
         members = self._reaching(leader, self.partition.isr)
         live_count = len(self.topology.live.intersection(members))
-        return (
-            self._is_enough(members),
-            live_count > 1,
-            leader not in self.topology.demoted,
-            leader == self.partition.leader,
-            # A follower that still fetches also has the newest records with acks=1.
-            (leader, self.partition.leader) not in self.topology.broken,
-            live_count,
+        return _Rank(
+            has_min_isr=self._is_enough(members),
+            has_follower=live_count > 1,
+            has_newest_records=(leader, self.partition.leader) not in self.topology.broken,
+            is_not_demoted=leader not in self.topology.demoted,
+            is_current=leader == self.partition.leader,
+            live_count=live_count,
         )
 
     def _reaching(self, leader: NodeId, replicas: Iterable[NodeId]) -> list[NodeId]:

@@ -6,16 +6,17 @@ bring nothing, the broker sends a probe on another connection. A probe needs no 
 flush on either side is not silence either.
 
     late          silent for 1.5 s
-    broken        silent for 3 s
+    broken        silent for 3 s or the session timeout; longer if it is new or has no fetches
     on probation  it works again, but has failed more than once; each failure doubles the time
     unreliable    broken or on probation
     suspect       late or unreliable
 
-The verdicts have three effects, and none of them commits a record or elects a leader:
+The verdicts have four effects, and none of them commits a record or elects a leader:
 
 - The broker reports suspect links to the controller, which moves leaders and shrinks ISRs. See
   core/controller/broken_links.py.
 - The broker does not catch up over an unreliable link, unless an ISR needs it.
+- Its other requests over a broken link fail at once.
 - A broker without a controller is *cut off*. If it has lost the other brokers too, or they say
   that it is fenced, it is *isolated*, and sends its clients away.
 
@@ -61,7 +62,7 @@ class Link:
         self.silent_ms = 0
         self.is_broken = False
         self.is_down = False  # True if the peer's process has probably ended.
-        self._may_be_rejected = False
+        self._open_connection_timed_out = False
         self._was_heard = False
         self._was_fetched = False
         self._failure_count = 0
@@ -92,11 +93,11 @@ class Link:
         self.silent_ms = 0
         self.is_broken = False
         self.is_down = False
-        self._may_be_rejected = False
+        self._open_connection_timed_out = False
         self._was_heard = True
 
     def note_timeout(self, *, was_connected: bool) -> None:
-        self._may_be_rejected = was_connected
+        self._open_connection_timed_out = was_connected
 
     def note_closed(self) -> None:
         """Note that the peer has closed a connection, as happens when its process ends."""
@@ -108,12 +109,12 @@ class Link:
         If an open one fell silent just before, a firewall is rejecting them. A process that ends
         closes its connections, and a machine that reboots first answers nothing at all.
         """
-        if not self._may_be_rejected:
+        if not self._open_connection_timed_out:
             self.is_down = True
 
     @property
     def probation_ms(self) -> int:
-        """How long the link must still work: by default 0, 10, 20, 40 and then 60 s at first."""
+        """The remaining probation. One failure has none, and later ones 10, 20, 40 and 60 s."""
         if self._failure_count < 2:
             return 0
         doubled_ms = (self._lag_ms_max // 3) << (self._failure_count - 2)
@@ -138,10 +139,10 @@ class BrokerLinks:
         self.session_timeout_ms = session_timeout_ms
         # The brokers that may have taken over from this one without its knowledge. It is isolated
         # while there is one.
-        self.replacements: frozenset[NodeId] = frozenset()
+        self.successors: frozenset[NodeId] = frozenset()
         self.is_cut_off = False  # True while no controller answers its heartbeats.
         self._cut_off_ms = 0
-        self._is_needed = False
+        self._must_rejoin = False
         # The end of the newest metadata in which another broker has seen this one fenced.
         self._fenced_offset: Offset = 0
         # The controller's end of the metadata, or None if it has not answered since the last cut.
@@ -159,9 +160,9 @@ class BrokerLinks:
             )
 
     @property
-    def is_calm(self) -> bool:
+    def is_healthy(self) -> bool:
         """True if there is nothing to report or to act on."""
-        if self.is_cut_off or self.replacements:
+        if self.is_cut_off or self.successors:
             return False
         return not any(link.is_suspect for link in self.by_peer.values())
 
@@ -173,20 +174,20 @@ class BrokerLinks:
         """Note that this broker is fenced in a peer's metadata, which ends at this offset."""
         self._fenced_offset = max(self._fenced_offset, metadata_offset)
 
-    def note_controller(self, *, metadata_offset: Offset, is_needed: bool) -> None:
+    def note_controller(self, *, metadata_offset: Offset, must_rejoin: bool) -> None:
         """Note the controller's response to a report."""
         if self._controller_offset is None:
             self._controller_offset = metadata_offset
-        self._is_needed = is_needed
+        self._must_rejoin = must_rejoin
 
     def unreliable_leaders(self) -> frozenset[NodeId]:
         """Return the brokers whose ISRs this broker should not rejoin yet."""
-        if self._is_needed:
+        if self._must_rejoin:
             return frozenset()
         return frozenset(peer for peer, link in self.by_peer.items() if not link.is_reliable)
 
     def judge_isolation(self, *, metadata_offset: Offset, others: Iterable[NodeId]) -> None:
-        """Update `replacements`. `metadata_offset` is the end of this broker's own metadata.
+        """Update `successors`. `metadata_offset` is the end of this broker's own metadata.
 
         A broker that has lost only the controller is not isolated: the quorum may be down, and then
         no leader can change.
@@ -195,14 +196,14 @@ class BrokerLinks:
             # Heartbeats can return before the metadata that names the new leaders.
             offset = self._controller_offset
             if offset is not None and metadata_offset >= max(offset, self._fenced_offset):
-                self.replacements = frozenset()
+                self.successors = frozenset()
         elif metadata_offset < self._fenced_offset:
-            self.replacements = frozenset(others)
+            self.successors = frozenset(others)
         elif self._cut_off_ms >= self.session_timeout_ms // 2:
-            # Being cut off begins only after about the first half of the session.
-            self.replacements = self._beyond_a_split(others)
+            # `is_cut_off` turns True after half a session, so a whole session has now passed.
+            self.successors = self._unreachable_from_minority(others)
 
-    def _beyond_a_split(self, others: Iterable[NodeId]) -> frozenset[NodeId]:
+    def _unreachable_from_minority(self, others: Iterable[NodeId]) -> frozenset[NodeId]:
         """Return the brokers out of reach, unless this one still reaches most running machines."""
         silent_machines = set()
         reached_machines = {self._machine}
@@ -220,7 +221,7 @@ class BrokerLinks:
         return frozenset(out_of_reach)
 
 
-class Stall:
+class StallDetector:
     """Decides when a follower replaces a connection that brings nothing.
 
     After a repair, TCP can take as long again as the fault lasted before it retransmits.
@@ -230,14 +231,14 @@ class Stall:
         self._fetch_wait_ms = fetch_wait_ms
         self._patience_ms = STALLED_MS
         self._waited_ms = 0
-        self._fluent_ms = 0  # Since a response was last late.
+        self._since_late_ms = 0  # Since a response was last late.
 
     def advance(self, elapsed_ms: int, *, is_waiting: bool) -> bool:
         """Return True to reconnect. `is_waiting`: a fetch is open, and no byte has arrived."""
         self._waited_ms = self._waited_ms + elapsed_ms if is_waiting else 0
         is_late = self._waited_ms >= self._fetch_wait_ms + STALLED_MS
-        self._fluent_ms = 0 if is_late else self._fluent_ms + elapsed_ms
-        if self._fluent_ms >= STALLS_MEMORY_MS:
+        self._since_late_ms = 0 if is_late else self._since_late_ms + elapsed_ms
+        if self._since_late_ms >= STALLS_MEMORY_MS:
             self._patience_ms = STALLED_MS
         if self._waited_ms < self._fetch_wait_ms + self._patience_ms:
             return False

@@ -1,4 +1,4 @@
-"""Makes the clients of an isolated broker ask another broker for the way.
+"""Redirects the clients of an isolated broker to the other brokers.
 
 After NOT_LEADER_OR_FOLLOWER, most clients ask the same broker for metadata again and again, for as
 long as the connection stays open. So the broker closes a connection that repeats such a request.
@@ -36,7 +36,7 @@ def send_away(context: RequestContext) -> ApiError | None:
     if context.api_key == ApiKey.METADATA:
         return None
     # aiokafka's transactional producer gives up for good if FindCoordinator gets no response.
-    return CoordinatorNotAvailable("this broker is cut off from the cluster: ask another one")
+    return CoordinatorNotAvailable("this broker is isolated from the cluster: ask another one")
 
 
 def _is_kcat_starting(connection: ServerConnection) -> bool:

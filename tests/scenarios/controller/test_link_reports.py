@@ -55,6 +55,12 @@ def outcome(broken, *, assignments=ROTATED, minimum=2, silent=(), silent_ms=3000
         pytest.param([(2, 1), (3, 1)], {"assignments": [(1,)]}, "1:1", id="unreplicated"),
         pytest.param([(2, 1)], {"assignments": [(1, 2)], "minimum": 1}, "2:12", id="never alone"),
         pytest.param(
+            [(2, 1), (1, 2)],
+            {"assignments": [(1, 2), (2, 1)], "minimum": 1},
+            "1:1 2:2",
+            id="no successor without the newest records",
+        ),
+        pytest.param(
             [(2, 1), (3, 1)], {"silent": [2]}, "3:123 2:123 3:123", id="a dying successor"
         ),
         pytest.param([(2, 1)], {"silent": [1]}, "1:123 2:123 3:123", id="a paused process"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from functools import partial
 from typing import Any, Final
 from unittest import mock
 
@@ -40,9 +41,11 @@ class Scene(DefaultRun):
         partitions = self._cluster.newest.topics[OTHER].partitions
         return next(index for index, each in partitions.items() if each.leader == self._ids[role])
 
-    async def _write_other(self, role: str, partition: int, *, size_bytes: int = 1) -> ErrorCode:
+    async def _write_other(
+        self, role: str, partition: int, *, size_bytes: int = 1, **producer: int
+    ) -> ErrorCode:
         """Write one record with acks=1."""
-        batch = encode_batch([Record(0, 1_700_000_000_000, None, bytes(size_bytes))])
+        batch = encode_batch([Record(0, 1_700_000_000_000, None, bytes(size_bytes))], **producer)
         data = [{"name": OTHER, "partition_data": [{"index": partition, "records": batch}]}]
         port, _ = self._cluster.ports_of(self._ids[role])
         response = await self._admin.ask(
@@ -132,6 +135,30 @@ class MinorityOfTwo(Scene):
         if isolated != ["a", "c"]:
             self._report("wrong side isolated", str(isolated))
         self._cluster.network.heal()
+
+
+class ResumedLeader(Scene):
+    """A leader resumes in the same epoch, between a new producer's first two batches."""
+
+    async def _strike(self) -> None:
+        await self._create_other(replicas=3)
+        partitions = {role: self._led_by(role) for role in "abc"}
+        self._block("both", LINKS)
+        await asyncio.sleep(8)
+        await asyncio.gather(*itertools.starmap(self._write_around_repair, partitions.items()))
+
+    async def _write_around_repair(self, role: str, partition: int) -> None:
+        write = partial(self._write_other, role, partition, producer_id=777, producer_epoch=0)
+        await write(base_sequence=0)
+        await asyncio.sleep(0.5)
+        self._cluster.network.heal()
+        leading = self._cluster.nodes[self._ids[role]].broker.replicas.led(OTHER, partition).leading
+        for _ in range(500):
+            if not leading.is_suspended:
+                if not await write(base_sequence=1):
+                    self._report("batch skipped", f"{role} accepts sequence 1 without 0")
+                return
+            await asyncio.sleep(0.01)
 
 
 class LargePacketsLost(Scene):

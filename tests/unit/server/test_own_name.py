@@ -14,7 +14,7 @@ from raftlog.errors import ConfigError, RaftlogError
 from raftlog.local.files.node_files import read_properties
 from raftlog.local.nodes.new_node import prepare_node
 from raftlog.server import own_name
-from raftlog.server.own_name import ALL_ADDRESSES, hidden_listeners
+from raftlog.server.own_name import ALL_ADDRESSES, loopback_listeners
 from raftlog.server.run import _bindings, exposed_addresses
 
 THREE = "1@north:9093,2@south:9093,3@east:9093"
@@ -43,7 +43,7 @@ def prepared(directory: Path, voters: str = THREE, **options: Any) -> Settings:
 
 
 def places(settings: Settings) -> list[tuple[str, ...]]:
-    return [each.addresses for each in hidden_listeners(settings)]
+    return [each.addresses for each in loopback_listeners(settings)]
 
 
 @pytest.mark.parametrize("voters", [THREE, "1@north:9093"])
@@ -65,7 +65,7 @@ def test_with_consent_they_get_only_the_network_of_the_cluster(tmp_path: Path) -
 
 def test_a_listener_on_another_local_name_stays_local(tmp_path: Path) -> None:
     settings = prepared(tmp_path, overrides={**ALLOWED, "metrics.listener": "own:9404"})
-    assert [each.name for each in hidden_listeners(settings)] == ["PLAINTEXT", "CONTROLLER"]
+    assert [each.name for each in loopback_listeners(settings)] == ["PLAINTEXT", "CONTROLLER"]
 
 
 @pytest.mark.parametrize("overrides", [{}, ALLOWED])
@@ -75,7 +75,7 @@ def test_a_single_machine_without_logins_starts_on_loopback_with_advice(
     settings = prepared(tmp_path, "1@north:9093", overrides=overrides)
     assert exposed_addresses(settings) == []
     assert places(settings) == [()] * LISTENERS
-    advice = str(hidden_listeners(settings)[0])
+    advice = str(loopback_listeners(settings)[0])
     assert "north is 127.0.1.1" in advice
     assert "network address in /etc/hosts" in advice
     hosts["north"] = "192.0.2.1"

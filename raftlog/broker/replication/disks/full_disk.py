@@ -94,7 +94,7 @@ class FullDisks:
 
     def note_refusal(self, partition: Partition) -> None:
         """Note that the disk had no room for a write to this partition."""
-        partition.has_lacked_room = True
+        partition.has_refused_writes = True
         self._refused_ms[partition.name] = self._clock.monotonic_ms()
 
     def require_retry_due(self, partition: Partition, now_ms: int) -> None:
@@ -107,7 +107,7 @@ class FullDisks:
         """Raise KafkaStorageError if a leader has no room for a producer's records."""
         if self._full_directory(partition, size_bytes, now_ms) is None or partition.leading is None:
             return
-        partition.has_lacked_room = True
+        partition.has_refused_writes = True
         due_ms, pause_ms = self._offers.get(partition.name, (now_ms, OFFER_PAUSE_MS_FIRST))
         if now_ms >= due_ms:
             self._offers[partition.name] = (

@@ -40,7 +40,7 @@ from raftlog.core.replication.fetch_sessions import (
     next_epoch,
 )
 from raftlog.core.replication.follower import backoff_ms
-from raftlog.core.replication.links import Stall
+from raftlog.core.replication.links import StallDetector
 from raftlog.core.replication.throttle import Throttle
 from raftlog.environment import Environment
 from raftlog.errors import ErrorCode, KafkaStorageError, RaftlogError, error_for
@@ -152,7 +152,7 @@ class LeaderFetcher:
         self.is_refused = False
         self._is_stopped = False
         self._stays_connected = False
-        self._stall = Stall(fetch_wait_ms=settings.replica_fetch_wait_max_ms)
+        self._stall = StallDetector(fetch_wait_ms=settings.replica_fetch_wait_max_ms)
         self._checked_active_at = 0.0  # The connection's `active_at` at the last check.
         self._after_responses: list[Callable[[], None]] = []
 

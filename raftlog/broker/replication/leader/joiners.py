@@ -18,7 +18,7 @@ PARTITIONS_PER_SLICE: Final = 200
 
 
 class Joiners(OccasionalWork):
-    """The partitions from which such a follower has just fetched."""
+    """Rechecks the partitions whose high watermark waits for a follower outside the ISR."""
 
     def __init__(self, hosted: HostedPartitions, clock: Clock) -> None:
         super().__init__(self._check, "waiting for followers outside the ISR")

@@ -124,7 +124,7 @@ class Partition:
         "following",
         "gathered",
         "gathered_end_offset",
-        "has_lacked_room",
+        "has_refused_writes",
         "has_successor",
         "heirs",
         "intake",
@@ -168,7 +168,8 @@ class Partition:
         # Brokers read this topic as consumers and act on it, so its batches are always checked.
         self.is_read_checked = name.topic == REMOTE_METADATA_TOPIC
         self.min_insync_replicas = 1
-        self.has_lacked_room = False  # It has refused a producer because its disk was full.
+        # True if it has refused producers, because its disk was full or its broker was isolated.
+        self.has_refused_writes = False
         # Counters of the traffic from producers and to consumers, since this object was created.
         self.records_in = self.bytes_in = self.bytes_out = 0
         self.is_throttled_leader = False
@@ -297,7 +298,7 @@ class Partition:
         return leading
 
     def why_suspended(self) -> str:
-        return f"this broker is cut off from the cluster, and may no longer lead {self.name}"
+        return f"this broker is isolated from the cluster, and may no longer lead {self.name}"
 
     def require_reader(self, requested_epoch: LeaderEpoch) -> LeaderState | None:
         """Return the leader's state, or None on a follower: consumers may read there, too.
@@ -467,8 +468,8 @@ class Partition:
             raise self._too_few_replicas(leading)
         origin = AppendOrigin.COORDINATOR if internal else AppendOrigin.CLIENT
         is_new_leader = now_ms - leading.elected_ms < NEW_LEADER_MS and leading.leader_epoch > 0
-        # A producer's first batch may have been refused just before the disk had room again.
-        may_lack_batches = is_new_leader or self.has_lacked_room
+        # A producer's first batch may have been refused just before writes were accepted again.
+        may_lack_batches = is_new_leader or self.has_refused_writes
         self.log.keeps_last_append = bool(self._follower_waits)
         appended = self.log.append_as_leader(
             records,

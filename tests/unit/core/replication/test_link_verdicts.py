@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftlog.core.replication.early_acks import EarlyAcks
-from raftlog.core.replication.links import TICK_MS, BrokerLinks, Link, Stall, neighbours_of
+from raftlog.core.replication.links import TICK_MS, BrokerLinks, Link, StallDetector, neighbours_of
 
 
 def connected(session_timeout_ms=2000):
@@ -33,7 +33,7 @@ def test_a_silent_link_breaks(session_ms, peer, limit_ms):
     assert peer not in links.unreliable_leaders()
     wait(links, TICK_MS)
     assert peer in links.unreliable_leaders()
-    assert not links.replacements
+    assert not links.successors
 
 
 def test_a_failover_does_not_extend_the_time_of_a_silent_link():
@@ -58,30 +58,30 @@ def test_the_probation_grows_and_is_forgotten():
 def test_an_isolation_lasts_until_the_metadata_is_current():
     links = connected()
     wait(links, 10_000, heard=(2, 3), is_cut_off=True)
-    assert not links.replacements
+    assert not links.successors
     wait(links, 2500, is_cut_off=True)
-    assert links.replacements == {2, 3}
+    assert links.successors == {2, 3}
 
     wait(links, 1000, heard=(2, 3))
-    links.note_controller(metadata_offset=20, is_needed=False)
+    links.note_controller(metadata_offset=20, must_rejoin=False)
     wait(links, 1000, heard=(2, 3), offset=19)
-    assert links.replacements == {2, 3}
+    assert links.successors == {2, 3}
     wait(links, TICK_MS, offset=20)
-    assert not links.replacements
+    assert not links.successors
 
 
-@pytest.mark.parametrize(("peer_offset", "replacements"), [(9, set()), (11, {2, 3})])
-def test_only_newer_metadata_of_a_peer_counts(peer_offset, replacements):
+@pytest.mark.parametrize(("peer_offset", "successors"), [(9, set()), (11, {2, 3})])
+def test_only_newer_metadata_of_a_peer_counts(peer_offset, successors):
     links = connected()
     links.note_fenced(peer_offset)
     wait(links, TICK_MS, heard=(2, 3), is_cut_off=True)
-    assert links.replacements == replacements
+    assert links.successors == successors
 
 
 def test_one_silent_machine_of_three_isolates_nobody():
     links = connected()
     wait(links, 10_000, heard=(2,), is_cut_off=True)
-    assert not links.replacements
+    assert not links.successors
 
 
 @pytest.mark.parametrize("is_reboot", [False, True], ids=["firewall", "reboot"])
@@ -94,7 +94,7 @@ def test_refusals_end_an_isolation_unless_a_firewall_sends_them(is_reboot):
             link.note_timeout(was_connected=False)
         link.note_refused()
     wait(links, 5000, is_cut_off=True)
-    assert links.replacements == (set() if is_reboot else {2, 3})
+    assert links.successors == (set() if is_reboot else {2, 3})
 
 
 def test_a_large_cluster_does_not_probe_all_pairs():
@@ -102,7 +102,7 @@ def test_a_large_cluster_does_not_probe_all_pairs():
 
 
 def test_each_stalled_connection_gets_more_time():
-    stall = Stall(fetch_wait_ms=500)
+    stall = StallDetector(fetch_wait_ms=500)
     ends_ms = [ms for ms in range(500, 16_000, 500) if stall.advance(500, is_waiting=True)]
     assert ends_ms == [2500, 7000, 15_500]
 
