@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import math
+import time
 from collections import deque
 from contextlib import suppress
 from itertools import count
@@ -22,6 +23,7 @@ CHAIN_LENGTH_MAX: Final = 366  # A daily job can run for a year.
 # jobs, or a running job may be waiting for a later one.
 PATIENCE_S: Final = 2.0
 SAME_TIME_MS: Final = 50  # Jobs whose times are this close may run side by side.
+FROZEN_MS_MIN: Final = 1000  # A smaller difference between the clocks is only a delay.
 
 T = TypeVar("T")
 
@@ -33,11 +35,18 @@ class Moment(NamedTuple):
     chain_length: int = 0
 
 
+def _program_behind_ms() -> int:
+    """Return how far freezegun or time-machine has set back the clock that `not_before` uses."""
+    behind_ms = wall_ms() - int(time.time() * 1000)
+    return behind_ms if abs(behind_ms) >= FROZEN_MS_MIN else 0
+
+
 def is_for_later(record: Consumed) -> bool:
     """True if a record was published before its time, even if a slow test has passed that."""
     with suppress(ValueError):
         due_ms = due_ms_in(record.headers) or 0
-        return due_ms > 0 and due_ms > min(record.timestamp_ms or math.inf, wall_ms())
+        now_ms = wall_ms() - _program_behind_ms()
+        return due_ms > 0 and due_ms > min(record.timestamp_ms or math.inf, now_ms)
     return False
 
 
@@ -70,7 +79,8 @@ class SkippedWaits(Generic[T]):
         if self._must_end and published.chain_length >= CHAIN_LENGTH_MAX:
             raise Reject(f"a test runs at most {CHAIN_LENGTH_MAX} jobs that schedule one another")
         # The program's clock has not moved, so its "tomorrow" is a day after the worker's time.
-        self._push(job, due_ms + published.ahead_ms, published.chain_length + 1)
+        time_ms = due_ms + _program_behind_ms() + published.ahead_ms
+        self._push(job, time_ms, published.chain_length + 1)
 
     def add_retry(self, job: T, due_ms: int, *, attempt: int) -> None:
         """Let a job wait again. Its last run follows all other jobs: it may be polling for one."""

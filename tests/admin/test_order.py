@@ -24,6 +24,7 @@ from raftlog.client.topic_changes import TopicChanges
 from raftlog.ids import TopicPartition
 from raftlog.protocol import batches
 from raftlog.protocol.compression import Compression
+from raftlog.records.sending import topics
 from raftlog.records.sending.partitioners import _HASHES, OF_LIBRDKAFKA, librdkafka_partition
 from raftlog.system import sockets
 from raftlog.testing import Cluster
@@ -203,6 +204,18 @@ def test_no_call_waits_for_metadata_that_it_has(cluster: Cluster, admin: Admin) 
         admin.produce("known", ["v"], acks=0)
         asyncio.run(admin.aproduce("known", 1001 * [Record("v", key="a")]))
     eventually(lambda: len(cluster.records("known")) == 1006)
+
+
+def test_a_process_that_was_frozen_asks_for_metadata_again(cluster: Cluster, topic: str) -> None:
+    with Brokers(Session(cluster.bootstrap_servers, timeout_s=WAIT_S)) as brokers:
+        known = topics.Topics(brokers)
+        known.ask(topic)
+        with mock.patch.object(topics, "REST_S_MAX", WAIT_S), known.resting():
+            assert known.kept(topic) is not None
+        with mock.patch.object(topics, "REST_S_MAX", -1), known.resting():
+            assert known.kept(topic) is None
+        known.ask(topic)
+        assert known.kept(topic) is not None
 
 
 def test_an_idle_writer_learns_of_partitions_while_they_are_added(admin: Admin, topic: str) -> None:

@@ -1,6 +1,8 @@
 """Patterns that read leave out raftlog's own topics, unless they begin with an underscore."""
 
-from raftlog import Admin
+import pytest
+
+from raftlog import Admin, NotFound
 from raftlog.jobs.sink.destinations import matching
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S
@@ -24,6 +26,8 @@ def test_consume() -> None:
             "shop._definitions": {"shop._definitions"},
         }.items():
             assert {record.topic for record in admin.consume(pattern)} == expected, pattern
+        with pytest.raises(NotFound, match=r"own topics.*such as 'shop._definitions'"):
+            list(admin.consume("*._definitions"))
 
 
 def test_sink() -> None:

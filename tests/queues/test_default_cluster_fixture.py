@@ -8,6 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+import time_machine
 
 import raftlog
 from raftlog.client.profiles import Profile, Profiles, write_profiles
@@ -120,6 +121,17 @@ def test_jobs_run_in_the_order_of_their_times(raftlog_default_cluster, monkeypat
         admin.produce("jobs", [*jobs, later("past", -1, 3)])
         raftlog.work("jobs", handle, group="g", value_type=str, ordered=ordered, until_empty=True)
     assert ran == ["past", "day 13", "same day", "day 14", "day 15", "day 16"]
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_jobs_keep_their_order_under_a_frozen_clock(raftlog_default_cluster, monkeypatch, ordered):
+    ran = []
+    monkeypatch.setattr(skipped_waits, "PATIENCE_S", WAIT_S)
+    raftlog_default_cluster.create_topic("jobs", partitions=3)
+    with raftlog.Admin(timeout_s=WAIT_S) as admin, time_machine.travel("2020-01-01"):
+        admin.produce("jobs", [later("2", 2), later("1", 1, 1), later("0", 0, 2)])
+        raftlog.work("jobs", ran.append, group="g", ordered=ordered, until_empty=True)
+    assert [job.value for job in ran] == [b"0", b"1", b"2"]
 
 
 @pytest.mark.parametrize("ordered", [False, True])

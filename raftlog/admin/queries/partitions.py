@@ -188,6 +188,13 @@ def _names(
         names = [wanted] if wanted in all_topics else []
     else:
         names = [name for name in eligible if matches(name, wanted)]
+        hidden = [] if names else [name for name in eligible if fnmatchcase(name, wanted)]
+        if must_match and hidden:
+            raise NotFound(
+                Code.UNKNOWN_TOPIC_OR_PARTITION,
+                f"{wanted!r} matches only raftlog's own topics: give their names, such as "
+                f"{min(hidden)!r}",
+            )
     if must_match and not names:
         raise no_such_topic(wanted)
     return names

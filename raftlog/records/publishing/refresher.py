@@ -79,7 +79,8 @@ class Refresher:
             asked_s = -math.inf
             while self._names():
                 if self._failure_count != 1:  # After the first, ask another broker at once.
-                    waiter.block(REFRESH_S)
+                    with self._topics.resting():
+                        waiter.block(REFRESH_S)
                 if names := self._names():
                     time.sleep(max(0, asked_s + RETRY_PAUSE_S - monotonic_s()))
                     asked_s = monotonic_s()

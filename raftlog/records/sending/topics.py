@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import zlib
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
 
 UNUSED_S_MAX: Final = 300.0  # A topic is forgotten after this long without a call.
+# A longer rest between two refreshes means that the process was frozen, as by AWS Lambda.
+REST_S_MAX: Final = 5.0
 # Settings rarely change, and a refusal makes a call read them again.
 LIMITS_KEPT_S: Final = 60.0
 TOPICS_MAX: Final = 10_000
@@ -100,12 +104,30 @@ class Topics:
     def __init__(self, brokers: Brokers) -> None:
         self._brokers = brokers
         self._known: dict[str, _Known] = {}
+        self._rest_began_s = math.inf
+        self._thawed_s = -math.inf
+
+    @contextmanager
+    def resting(self) -> Iterator[None]:
+        """Mark the wait between two refreshes. Its length shows whether the process was frozen."""
+        self._rest_began_s = monotonic_s()
+        try:
+            yield
+        finally:
+            self._check_rest(monotonic_s())
+            self._rest_began_s = math.inf
+
+    def _check_rest(self, now_s: float) -> None:
+        if now_s - self._rest_began_s > REST_S_MAX:
+            self._thawed_s = now_s
+            self._rest_began_s = math.inf
 
     def kept(self, name: str) -> Topic | None:
-        """Return the last answer, unless this process has changed a topic since. It never waits."""
+        """Return the last answer, unless this process has changed a topic or was frozen since."""
         known = self._known.get(name)
         now_s = monotonic_s()
-        if known is None or known.asked_s < TopicChanges.latest_s:
+        self._check_rest(now_s)
+        if known is None or known.asked_s < TopicChanges.latest_s or known.asked_s < self._thawed_s:
             return None
         if now_s - known.used_s > UNUSED_S_MAX:
             return None
