@@ -58,7 +58,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "Operate a cluster": {
         "doctor": "Say what is wrong with a cluster, and how to fix it.",
-        "cluster": "Show the cluster, and add, rebalance and remove brokers.",
+        "cluster": "Show the cluster and its history; add, rebalance and remove brokers.",
         "quorum": "Prepare nodes on several machines, and manage the quorum.",
         "configs": "Show and change the configs of topics, brokers and groups.",
         "metrics": "Watch the cluster with Prometheus and Grafana.",
@@ -143,6 +143,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "quotas": ("security.quotas",),
     "cluster": (
         "cluster.command",
+        "cluster.history",
         "cluster.log_dirs",
         "cluster.scrub",
         "cluster.move_replicas",

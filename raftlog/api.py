@@ -19,6 +19,7 @@ from raftlog.admin.connected import Connected
 from raftlog.admin.damage import DamageAdmin
 from raftlog.admin.elections import ElectionAdmin
 from raftlog.admin.groups import GroupAdmin
+from raftlog.admin.history import HistoryAdmin
 from raftlog.admin.moving import MoveAdmin
 from raftlog.admin.offsets import OffsetAdmin
 from raftlog.admin.quorum import QuorumAdmin
@@ -48,6 +49,7 @@ class Admin(
     DamageAdmin,
     ArchiveAdmin,
     QuorumAdmin,
+    HistoryAdmin,
     MoveAdmin,
     UserAdmin,
     AclAdmin,

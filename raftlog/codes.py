@@ -113,6 +113,7 @@ class ApiKey(enum.IntEnum):
     RAFTLOG_PREVIEW_ELECTIONS = 32006  # Private: see protocol/election_preview.py.
     RAFTLOG_PROBE = 32007  # Private, like the next one: see protocol/links.py.
     RAFTLOG_REPORT_LINKS = 32008
+    RAFTLOG_READ_HISTORY = 32009  # Private: see protocol/history.py.
     RAFTLOG_COMPARE_CLOCKS = 32010  # Private: see protocol/clocks.py.
 
 
@@ -175,6 +176,7 @@ class Code(enum.IntEnum):
     NO_REASSIGNMENT_IN_PROGRESS = 85
     INVALID_RECORD = 87
     RESOURCE_NOT_FOUND = 91
+    SNAPSHOT_NOT_FOUND = 98
     UNKNOWN_TOPIC_ID = 100
     BROKER_ID_NOT_REGISTERED = 102
     INCONSISTENT_TOPIC_ID = 103

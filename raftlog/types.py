@@ -42,6 +42,7 @@ from raftlog.ids import TopicName, TopicPartition
 from raftlog.pipeline.links import Destination, Difference, Link
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobState, JobStatus
+from raftlog.protocol.history import ClusterEvent
 from raftlog.records.admin import Produced
 from raftlog.records.dead_letters.admin import Retried
 from raftlog.records.reading.iterator import RecordIterator
@@ -57,6 +58,7 @@ __all__ = [
     "ByPartition",
     "Cause",
     "ClusterDescription",
+    "ClusterEvent",
     "Config",
     "ConfigResource",
     "ConfigSynonym",

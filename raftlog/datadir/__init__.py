@@ -10,6 +10,7 @@ partition_damage.py   finds damaged segments, indexes and checkpoints
 metadata_damage.py    checks the metadata log and the identity files
 journals.py           finds the records that a power cut has left only in a journal
 dump.py               lists the entries of any file
+history.py            reads the events of the metadata log
 unpacking.py          decompresses batches, up to a limit
 
 Repairing:

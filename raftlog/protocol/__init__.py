@@ -44,6 +44,7 @@ raftlog's private requests
     election_preview.py   asks which replica an unclean election would elect
     repair_requests.py    checks and repairs replicas
     links.py              brokers probe each other, and report broken links
+    history.py            reads the metadata log as events, and has their type
     clocks.py             nodes compare their clocks
 
 Hidden broker configs, through which the tools query a broker

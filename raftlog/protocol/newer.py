@@ -12,7 +12,7 @@ from kio.schema.index import LoadableEntityType, api_key_map, schema_name_map
 from kio.static.constants import EntityType
 
 from raftlog.codes import ApiKey
-from raftlog.protocol import links, repair_requests
+from raftlog.protocol import history, links, repair_requests
 from raftlog.protocol.clocks import CompareClocksRequest, CompareClocksResponse
 from raftlog.protocol.election_preview import PreviewElectionsRequest, PreviewElectionsResponse
 from raftlog.protocol.log_ends import REPORT_LOG_ENDS, ReportLogEndsRequest, ReportLogEndsResponse
@@ -33,6 +33,7 @@ _VERSIONS: Final[Mapping[str, int]] = {
     "raftlog_scrub": 0,
     "raftlog_probe": 0,
     "raftlog_report_links": 0,
+    "raftlog_read_history": 0,
     "share_acknowledge": 2,
     "share_fetch": 2,
     "streams_group_describe": 1,
@@ -63,6 +64,7 @@ _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
     "raftlog_scrub": (repair_requests.ScrubRequest, repair_requests.ScrubResponse),
     "raftlog_probe": (links.ProbeRequest, links.ProbeResponse),
     "raftlog_report_links": (links.ReportLinksRequest, links.ReportLinksResponse),
+    "raftlog_read_history": (history.ReadHistoryRequest, history.ReadHistoryResponse),
 }
 API_NAMES: Final[Mapping[int, str]] = {
     **api_key_map,
@@ -78,6 +80,7 @@ API_NAMES: Final[Mapping[int, str]] = {
     int(ApiKey.RAFTLOG_SCRUB): "raftlog_scrub",
     int(ApiKey.RAFTLOG_PROBE): "raftlog_probe",
     int(ApiKey.RAFTLOG_REPORT_LINKS): "raftlog_report_links",
+    int(ApiKey.RAFTLOG_READ_HISTORY): "raftlog_read_history",
 }
 
 

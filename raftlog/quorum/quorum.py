@@ -493,6 +493,14 @@ class Quorum:
         latest = self._voter.snapshots.latest
         return None if latest is None else latest.id
 
+    def replayable_snapshots(self) -> list[SnapshotId]:
+        """Return the snapshots at whose end the committed log continues."""
+        return [
+            snapshot
+            for snapshot in self._voter.snapshots.intact()
+            if self.log_start_offset <= snapshot.end_offset <= self.high_watermark
+        ]
+
     def read_snapshot(
         self, snapshot_id: SnapshotId, *, position: int, size_bytes_max: int
     ) -> tuple[bytes, int]:

@@ -408,7 +408,7 @@ class BrokerRole:
         self.telemetry = TelemetryHandlers(
             settings, metadata=metadata, clock=environment.clock, rng=environment.random
         )
-        forwarding = Forwarding(
+        self.forwarding = forwarding = Forwarding(
             settings,
             {api.key: api for api in APIS if api.is_forwarded},
             channel=self.channel,
@@ -506,7 +506,7 @@ class BrokerRole:
             Listeners.BROKER,
             APIS,
             families,
-            otherwise=lambda _: forwarding.forward,
+            otherwise=lambda _: forwarding.handle,
             access=access,
             quotas=quotas,
             metadata=metadata,

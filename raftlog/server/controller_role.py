@@ -15,6 +15,7 @@ from typing import Final
 from raftlog.broker.cluster.dynamic_settings import DynamicSettings
 from raftlog.config.node import Settings
 from raftlog.controller.controller import Controller
+from raftlog.controller.history import History
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.features import SUPPORTED_FEATURES, bootstrap_records
 from raftlog.core.metadata.image import MetadataDelta, MetadataImage
@@ -36,6 +37,7 @@ from raftlog.server.apis.clocks import ClockHandlers
 from raftlog.server.apis.configs import ConfigHandlers
 from raftlog.server.apis.controllers import ControllerHandlers
 from raftlog.server.apis.features import FeatureHandlers
+from raftlog.server.apis.history import HistoryHandler
 from raftlog.server.apis.links import LinkReportHandler
 from raftlog.server.apis.partitions import ElectionHandlers
 from raftlog.server.apis.quorum import MetadataLogHandlers
@@ -101,6 +103,7 @@ class ControllerRole:
             settings, quorum=self.quorum, cluster_id=cluster_id, clock=environment.clock
         )
         self.clocks = ClockHandlers(environment.clock)
+        self._history = History(self.quorum, self.controller)
         forwarded = {api.key for api in APIS if api.is_forwarded}
         envelopes = ControllerHandlers(
             self.controller, controllers=controllers, cluster_id=cluster_id, forwarded=forwarded
@@ -109,6 +112,7 @@ class ControllerRole:
             AclHandlers(settings, self.controller),
             BrokerHandlers(self.controller),
             self.clocks,
+            HistoryHandler(self._history, quorum=self.quorum, cluster_id=cluster_id, access=access),
             LinkReportHandler(self.controller),
             ElectionHandlers(self.controller),
             FeatureHandlers(settings, controller=self.controller, quorum=self.quorum),
@@ -166,6 +170,7 @@ class ControllerRole:
 
     async def close(self, closing: Closing) -> None:
         """Stop the controller, leave the quorum, close the listeners."""
+        self._history.close()
         await closing.take(
             ("registration", self._registrar.close),
             ("controller", self.controller.close),

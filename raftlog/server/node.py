@@ -298,6 +298,7 @@ class Node:
             self.clocks.count_here = self.controller.clocks.count
         if self.broker is not None:
             self.controller.quorum.on_peer_closed(self.broker.cluster.suspect)
+            self.broker.forwarding.own_controller = self.controller.router
         await self.controller.start()
 
     def _start_metadata_fetcher(self) -> None:

@@ -34,6 +34,7 @@ SUBJECTS: Final = {
     "AclAdmin": "ACLs",
     "ClusterAdmin": "cluster",
     "QuorumAdmin": "quorum",
+    "HistoryAdmin": "history",
     "Connected": "connections",
     "Admin": "health and jobs",
 }

@@ -1,6 +1,7 @@
 """The `raftlog cluster` command.
 
 command.py        show and unregister brokers; it defines the group, so start here
+history.py        show what the metadata log has committed
 log_dirs.py       show the disks of the brokers
 features.py       show and change feature levels
 scrub.py          let the brokers check and repair their files

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from raftlog.datadir.set_aside_records import Counts, StoredSetAside
     from raftlog.datadir.set_aside_replay import Restored
     from raftlog.ids import TopicPartition
+    from raftlog.protocol.history import ClusterEvent
 
 app = typer.Typer(
     help="Print the files of a data directory, and restore records that were set aside.",
@@ -95,9 +96,12 @@ def dump(
 
     Damage in a file, or a batch that is too large to unpack, is reported on standard error, with
     its position and size. The exit status is then 1.
+
+    In the metadata log, lines with `=` say what each batch means, as in `raftlog cluster history`.
     """
-    from raftlog.datadir.dump import UNREAD, Choice, files_at
+    from raftlog.datadir.dump import UNREAD, Choice, Decoder, files_at
     from raftlog.datadir.dump import dump as entries_of
+    from raftlog.datadir.history import StoredHistory, metadata_log_of
     from raftlog.datadir.journals import journal_notes
     from raftlog.datadir.unpacking import UNPACKED_MIB_MAX
 
@@ -112,9 +116,11 @@ def dump(
     )
     damaged = False
     files = files_at(expand_patterns(files))
+    histories: dict[str, StoredHistory] = {}
     for path in files:
         if len(files) > 1 and not session.as_json:
             print_text(f"{path}:")
+        directory = None if decoder is Decoder.NONE else metadata_log_of(path)
         for entry in entries_of(path, choice):
             if entry["type"] in UNREAD:
                 damaged = True
@@ -126,6 +132,10 @@ def dump(
                 print_json({"file": path, **entry} if len(files) > 1 else entry)
             elif entry["type"] not in UNREAD:
                 print_text(_line(entry, in_batch=records and entry["type"] == "record"))
+                if directory is not None and entry["type"] == "batch":
+                    if directory not in histories:
+                        histories[directory] = StoredHistory(directory)
+                    _print_events(histories[directory].events_of(entry["last_offset"] + 1))
     for note in journal_notes(files):
         print_error(note)
     return EXIT_FAILED if damaged else 0
@@ -281,6 +291,13 @@ def _decoder(metadata: bool | None, offsets: bool | None) -> Decoder:
     if offsets:
         return Decoder.OFFSETS
     return Decoder.NONE if metadata is False and offsets is False else Decoder.AUTOMATIC
+
+
+def _print_events(events: list[ClusterEvent]) -> None:
+    from raftlog.admin.event_text import lines_of
+
+    for line in lines_of(events):
+        print_text(f"  = {iso_time(line.time_ms)} {line.text}")
 
 
 def _line(entry: dict[str, Any], *, in_batch: bool) -> str:

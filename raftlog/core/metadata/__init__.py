@@ -11,5 +11,6 @@ features.py       feature levels, and the range that this release supports
 configs.py        the effective configs of brokers and topics
 shared_disk.py    when only the leader flushes, because the replicas share a disk
 acls.py           ACL filters, and the matching of hosts
+events.py         the events of one entry, for `raftlog cluster history`
 operator_log.py   the log lines that describe a change to the operator
 """

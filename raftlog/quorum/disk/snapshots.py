@@ -299,6 +299,10 @@ class SnapshotStore:
     def close(self) -> None:
         self._served.clear()
 
+    def intact(self) -> list[SnapshotId]:
+        """Return the snapshots that are not known to be damaged, the oldest first."""
+        return [each for each in self._ids() if each not in self._damaged]
+
     def _ids(self) -> list[SnapshotId]:
         return snapshot_ids(self._files, self._directory)
 

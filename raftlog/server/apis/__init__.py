@@ -36,6 +36,7 @@ Cluster
     quorum.py                      fetches of the metadata log, and DescribeQuorum
     voters.py                      adds, removes and updates the voters of the quorum
     links.py                       the private APIs with which brokers find broken links
+    history.py                     the private API that reads the metadata log as events
     clocks.py                      the private API with which nodes compare their clocks
 
 Clients and security

@@ -112,6 +112,7 @@ class Api(Struct, frozen=True, eq=False):
     states: str = ""
     # True if a handler on the active controller answers it. Brokers forward such requests, too.
     is_described: bool = False
+    any_controller: bool = False  # True if a broker's own controller may answer it instead.
     visible: Visible | None = None  # A broker answers only once its own metadata has the change.
     repeated: Repetition | None = None
     charge: Charge = Charge.TIME

@@ -18,6 +18,7 @@ from raftlog.protocol.messages import (
 )
 from raftlog.server.answers import error_fields
 from raftlog.server.dispatch.api import NO_VERSION, Api, Shown
+from raftlog.server.dispatch.router import Router
 from raftlog.slices import in_slices
 
 FORWARD_TIMEOUT_MS: Final = 30_000  # Kafka's request.timeout.ms of brokers.
@@ -46,6 +47,7 @@ class Forwarding:
         self._apis = apis
         self._channel = channel
         self._metadata = metadata
+        self.own_controller: Router | None = None  # That of this node, if it has one.
 
     def limits(self, versions: Mapping[int, tuple[int, int]]) -> Mapping[int, tuple[int, int]]:
         """Return the version range of each forwarded API, given the controller's `versions`.
@@ -53,6 +55,12 @@ class Forwarding:
         During an upgrade, the controller may run another release than this broker.
         """
         return {key: versions.get(key, NO_VERSION) for key in self._apis} if versions else {}
+
+    def handle(self, context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
+        """Forward a request, unless this node's own controller may answer it."""
+        if self.own_controller is not None and self._apis[context.api_key].any_controller:
+            return self.own_controller.dispatch(context, body, is_measured=True)
+        return self.forward(context, body)
 
     def forward(self, context: RequestContext, body: memoryview) -> Awaitable[Response]:
         """Return the active controller's response, or REQUEST_TIMED_OUT if there is none.

@@ -1,0 +1,117 @@
+"""`raftlog cluster history`: prints what the metadata log has committed."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from raftlog.client.brokers import Brokers
+
+from ...command import CommandSession, command
+from ...completion import complete_broker, complete_topic
+from ...terminal.output import print_json, print_text, print_warning
+from .command import app
+
+if TYPE_CHECKING:
+    from raftlog.protocol.history import ClusterEvent
+
+
+@command(
+    app,
+    "history",
+    "cluster history --follow",
+    "cluster history orders --from yesterday",
+    "cluster history --node 3 --json",
+)
+def history(
+    session: CommandSession,
+    topics: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[TOPIC]...",
+            help="Only the events of these topics, which may be patterns.",
+            autocompletion=complete_topic,
+        ),
+    ] = None,
+    node: Annotated[
+        int | None,
+        typer.Option(
+            "--node",
+            min=0,
+            help="Only the events that change the role of this node.",
+            autocompletion=complete_broker,
+        ),
+    ] = None,
+    since: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="WHEN",
+            help="Start at this time, such as 2026-01-31T12:00, -10m, yesterday or now.",
+        ),
+    ] = None,
+    until: Annotated[
+        str | None, typer.Option("--until", metavar="WHEN", help="Stop before this time.")
+    ] = None,
+    follow: Annotated[
+        bool, typer.Option("--follow", "-f", help="Wait for new events, until Ctrl-C.")
+    ] = False,
+    is_detailed: Annotated[
+        bool, typer.Option("--all", help="Print a line for each partition, also if many change.")
+    ] = False,
+) -> None:
+    """Show who led when, and why that changed: controllers, nodes, leaders and ISRs.
+
+    Each line has the local time, the offset in the metadata log, and a sentence. Only raftlog's
+    clusters have a history. You see the topics, and the cluster, that you may describe.
+    """
+    from raftlog.admin.history import MAY_BE_INCOMPLETE, new_events, selection_of
+    from raftlog.admin.queries.history import HistoryReader
+
+    selection = selection_of(topics or (), node=node, since=since, until=until)
+    printer = _Printer(as_json=session.as_json, is_detailed=is_detailed)
+    with Brokers(session) as brokers:
+        reader = HistoryReader(brokers, since_ms=selection.since_ms)
+        printer.show(selection.of(reader.read()))
+        if not reader.has_controller:
+            print_warning(f"warning: {MAY_BE_INCOMPLETE}")
+        if follow:
+            for events in new_events(reader, selection):
+                printer.show(events)
+                printer.note_controller(has_controller=reader.has_controller)
+
+
+class _Printer:
+    def __init__(self, *, as_json: bool, is_detailed: bool) -> None:
+        self._as_json = as_json
+        self._is_detailed = is_detailed
+        self._day = ""
+        self._had_controller = True
+
+    def show(self, events: Iterable[ClusterEvent]) -> None:
+        if self._as_json:
+            for event in events:
+                print_json(asdict(event))
+        else:
+            self._show_lines(events)
+        sys.stdout.flush()
+
+    def _show_lines(self, events: Iterable[ClusterEvent]) -> None:
+        from raftlog.admin.event_text import clock_time, lines_of, local_time
+
+        for line in lines_of(events, is_detailed=self._is_detailed):
+            moment = local_time(line.time_ms)
+            if moment is not None and (day := f"{moment:%Y-%m-%d %Z}") != self._day:
+                self._day = day
+                print_text(day)
+            print_text(f"{clock_time(line.time_ms)} {line.offset:6}  {line.text}")
+
+    def note_controller(self, *, has_controller: bool) -> None:
+        """Warn once for each outage, because the silence would look like a calm cluster."""
+        if self._had_controller and not has_controller:
+            print_warning("waiting: no node within reach knows an active controller")
+        self._had_controller = has_controller

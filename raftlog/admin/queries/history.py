@@ -1,0 +1,118 @@
+"""Reads the events of the metadata log from any broker. Only raftlog's brokers have them."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from raftlog.client.brokers import Brokers
+from raftlog.client.errors import NoAnswer, Refused, Unreachable
+from raftlog.client.wire import check
+from raftlog.codes import ApiKey, Code
+from raftlog.protocol.history import EARLIEST, LATEST, VERSION, ClusterEvent
+from raftlog.system.clocks import monotonic_s
+
+from .cluster import is_raftlog
+
+POLL_S: Final = 0.25
+# One failover takes several entries. They are gathered for up to this long, to be printed together.
+GATHER_S_MAX: Final = 1.0
+# A new snapshot has removed what the node was reading, or a broker has found no controller.
+REPEATED_CODES: Final = frozenset(
+    {Code.OFFSET_OUT_OF_RANGE, Code.SNAPSHOT_NOT_FOUND, Code.REQUEST_TIMED_OUT, Code.NOT_CONTROLLER}
+)
+_DECODER: Final = msgspec.json.Decoder(ClusterEvent)
+
+
+class NoHistory(Refused):
+    """The cluster can't tell its history."""
+
+
+def _no_history(reason: str) -> NoHistory:
+    return NoHistory(Code.UNSUPPORTED_VERSION, f"this cluster can't tell its history: {reason}")
+
+
+class HistoryReader:
+    """Returns each event once, in the order of the log, whichever brokers answer."""
+
+    def __init__(self, brokers: Brokers, *, since_ms: int = 0, only_new: bool = False) -> None:
+        """`since_ms` skips older entries. With `only_new`, the first read marks the beginning."""
+        self.has_controller = True  # False if the last node to answer knew no active controller.
+        self._brokers = brokers
+        self._since_ms = since_ms
+        self._offset = LATEST if only_new else EARLIEST
+        self._cluster_id: str | None = None
+
+    def read(self) -> Iterator[ClusterEvent]:
+        """Yield the events since the last call, up to the committed end.
+
+        Raises NoHistory, Unreachable, ClientError. The next call continues after an error.
+        """
+        while True:
+            response = self._brokers.retry(self._ask)
+            if self._cluster_id not in (None, response.cluster_id):
+                # Another cluster has taken the address. The offsets of the old one mean nothing.
+                self._cluster_id = None
+                self._offset = EARLIEST
+                continue
+            self._cluster_id = response.cluster_id
+            self._offset = response.next_offset or self._offset  # An empty log has no beginning.
+            self.has_controller = response.has_controller
+            yield from _DECODER.decode_lines(response.events)
+            if response.next_offset >= response.end_offset:
+                return
+
+    def gather(self) -> list[ClusterEvent]:
+        """Wait briefly for new events, and return them together with those that follow at once."""
+        events: list[ClusterEvent] = []
+        deadline_s = monotonic_s() + GATHER_S_MAX
+        while True:
+            time.sleep(POLL_S)
+            count = len(events)
+            try:
+                events.extend(self.read())
+            except Unreachable:
+                if not events:
+                    raise
+            if len(events) == count or monotonic_s() >= deadline_s:
+                return events
+
+    def _ask(self) -> Any:
+        if self._cluster_id is None and not is_raftlog(self._brokers):
+            raise _no_history("only raftlog shows its metadata log to clients")
+        try:
+            response = self._send()
+        except NoAnswer:
+            raise
+        except Unreachable:
+            response = self._send_again()
+        if response.error_code in REPEATED_CODES:
+            raise Unreachable("no controller answers; `raftlog doctor` says why")
+        if response.error_code == Code.UNSUPPORTED_VERSION:
+            raise _no_history("its active controller runs raftlog 0.6.0 or older")
+        check(response.error_code)
+        return response
+
+    def _send(self) -> Any:
+        request = {"start_offset": self._offset, "since_ms": self._since_ms}
+        client = self._brokers.client()
+        return client.request_unadvertised(ApiKey.RAFTLOG_READ_HISTORY, VERSION, request)
+
+    def _send_again(self) -> Any:
+        """Tell a broker that has stopped from an older one, which closes the connection, too."""
+        client = self._brokers.client()
+        try:
+            return self._send()
+        except NoAnswer:
+            raise
+        except Unreachable:
+            again = self._brokers.client()
+            again.supported_versions()
+            if again.server != client.server:
+                raise
+            raise _no_history(
+                f"the broker at {client.address} runs raftlog 0.6.0 or older"
+            ) from None
