@@ -103,7 +103,7 @@ class ControllerRole:
             settings, quorum=self.quorum, cluster_id=cluster_id, clock=environment.clock
         )
         self.clocks = ClockHandlers(environment.clock)
-        self._history = History(self.quorum, self.controller)
+        self.history = History(self.quorum, self.controller)
         forwarded = {api.key for api in APIS if api.is_forwarded}
         envelopes = ControllerHandlers(
             self.controller, controllers=controllers, cluster_id=cluster_id, forwarded=forwarded
@@ -112,7 +112,7 @@ class ControllerRole:
             AclHandlers(settings, self.controller),
             BrokerHandlers(self.controller),
             self.clocks,
-            HistoryHandler(self._history, quorum=self.quorum, cluster_id=cluster_id, access=access),
+            HistoryHandler(self.history, quorum=self.quorum, cluster_id=cluster_id, access=access),
             LinkReportHandler(self.controller),
             ElectionHandlers(self.controller),
             FeatureHandlers(settings, controller=self.controller, quorum=self.quorum),
@@ -170,7 +170,7 @@ class ControllerRole:
 
     async def close(self, closing: Closing) -> None:
         """Stop the controller, leave the quorum, close the listeners."""
-        self._history.close()
+        self.history.close()
         await closing.take(
             ("registration", self._registrar.close),
             ("controller", self.controller.close),

@@ -42,7 +42,11 @@ SHORTEST_S = 4.0
 SEEDS_MAX = 6
 SHRINKING_TRIES_MAX = 25
 # Bugs that a few short runs detect. `scripts/simulate --mutants` tests all of them.
-SOON_CAUGHT = ("high-watermark-by-majority", "standby-kept-over-a-truncation")
+SOON_CAUGHT = (
+    "high-watermark-by-majority",
+    "standby-kept-over-a-truncation",
+    "history-without-isrs",
+)
 LATER_CAUGHT = (
     "acknowledge-before-high-watermark",
     "in-sync-fetch-counts-sent-records",

@@ -19,6 +19,7 @@ from raftlog.ids import TopicPartition
 from raftlog.server.node import Node
 from raftlog.storage.log.log import Log
 from tests.simulation.cluster.fragile import FragileCluster
+from tests.simulation.cluster.metadata_events import check_histories
 from tests.simulation.cluster.records import Seen, committed_of, end_of, last_sequences
 from tests.simulation.cluster.tables import is_compacted
 
@@ -478,6 +479,7 @@ class Watch:
                             "replica left over",
                             f"{name} on {node_id}, its replicas are {partition.replicas}",
                         )
+        await check_histories(dict(self._cluster.nodes), self._report)
 
     async def _compare_replicas(self, name: TopicPartition, replicas: tuple[int, ...]) -> None:
         ends: dict[int, int] = {}

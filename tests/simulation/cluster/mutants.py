@@ -64,6 +64,7 @@ from tests.simulation.cluster import (
     link_mutants,  # noqa: F401 - registers its own bugs
     logged,
     machine_mutants,  # noqa: F401 - registers its own bugs
+    metadata_event_mutants,  # noqa: F401 - registers its own bugs
     mirror_mutants,  # noqa: F401 - registers its own bugs
     overload_mutants,  # noqa: F401 - registers its own bugs
     permission_mutants,  # noqa: F401 - registers its own bugs
