@@ -493,7 +493,7 @@ class Fencing:
         if expired and self._is_unreachable(self._decisions.image):
             logger.warning(
                 "most nodes run, but their heartbeats do not arrive: this controller resigns. "
-                "Check that its controller port is open to them"
+                "Check that its controller port is open to them, and that they are not stalled"
             )
             self._decisions.resign("brokers can't reach this controller")
             return

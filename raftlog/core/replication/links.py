@@ -216,7 +216,7 @@ class BrokerLinks:
             else:
                 out_of_reach.discard(peer)
                 reached_machines.add(link.machine)
-        if len(reached_machines) > len(silent_machines):
+        if len(reached_machines) > len(silent_machines - reached_machines):
             return frozenset()
         return frozenset(out_of_reach)
 

@@ -63,6 +63,7 @@ THROTTLED_BYTES: Final = 2**19
 GRACE_S: Final = 0.03
 FULL_DISK_PAUSE_MS: Final = 2000
 BACKLOG_WAIT_MS_MAX: Final = 100  # No second fetch ends this wait when a partition is added.
+BACKLOG_BYTES_MIN: Final = 64 * 1024
 
 _SESSION_ERRORS: Final = frozenset(
     {
@@ -74,6 +75,18 @@ _SESSION_ERRORS: Final = frozenset(
 
 # Operators set its level by this name.
 logger = logging.getLogger("raftlog.broker.replication.leader_fetcher")
+
+
+def _has_backlog(partition: Partition, fetched: FetchedPartition) -> bool:
+    """True if a replica must not share a connection with those for which writers wait.
+
+    Reaching the response's high watermark proves little. The leader's log has grown while a large
+    response was on its way, and a throttle can hold back the next records.
+    """
+    if partition.log.log_end_offset < fetched.high_watermark:
+        return True
+    is_held_up = partition.is_throttled_follower or len(fetched.records) >= BACKLOG_BYTES_MIN
+    return is_held_up and not partition.is_in_isr
 
 
 class LeaderFetcher:
@@ -635,8 +648,8 @@ class LeaderFetcher:
                         self._unsettled[followed] = None
                     if self._session is None and len(fetched.records):
                         self._move_to_end(topic, fetched.partition, followed)
-                    is_behind = followed.partition.log.log_end_offset < fetched.high_watermark
-                    if is_behind != self._is_for_backlogs and not fetched.error_code:
+                    has_backlog = _has_backlog(followed.partition, fetched)
+                    if has_backlog != self._is_for_backlogs and not fetched.error_code:
                         misplaced.append(followed.partition)
         if misplaced:
             self._on_misplaced(misplaced)

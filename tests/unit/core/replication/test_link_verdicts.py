@@ -84,6 +84,14 @@ def test_one_silent_machine_of_three_isolates_nobody():
     assert not links.successors
 
 
+def test_a_silent_broker_of_the_same_machine_isolates_nobody():
+    links = connected()
+    for link in links.by_peer.values():
+        link.machine = 1
+    wait(links, 10_000, heard=(2,), is_cut_off=True)
+    assert not links.successors
+
+
 @pytest.mark.parametrize("is_reboot", [False, True], ids=["firewall", "reboot"])
 def test_refusals_end_an_isolation_unless_a_firewall_sends_them(is_reboot):
     links = connected()
