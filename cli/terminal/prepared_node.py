@@ -77,12 +77,10 @@ def _print_other_nodes(node: PreparedNode) -> None:
             f"copy the folder {node.protection.folder} to the directory of each other node "
             f"({', '.join(map(str, commands))})"
         )
-    print_text(
-        f"prepare the other {'node' if len(commands) == 1 else 'nodes'}, each on its machine:"
-    )
+    nodes = "node" if len(commands) == 1 else "nodes"
+    racks = ", and add to each its own --rack" if "broker.rack" in node.unshared else ""
+    print_text(f"prepare the other {nodes}, each on its machine{racks}:")
     for line in commands.values():
         print_text(f"  {line}")
-    if "broker.rack" in node.unshared:
-        print_text("add to each its own --rack")
     if settings := ", ".join(name for name in node.unshared if name != "broker.rack"):
         print_text(f"add to each its own value of these settings, with --set: {settings}")

@@ -239,6 +239,14 @@ class Fencing:
             )
             logger.warning(line, broker.node_id, away_ms, self._reconnect_ms(broker.node_id))
 
+    def note_cut(self, broker: Broker) -> None:
+        """Take back the extra time of a machine whose link has failed, and that was not overloaded.
+
+        With that time, each further failure of the link would stop writes for its whole length.
+        """
+        if self._silence_timeouts.forget(broker.machine):
+            logger.info("broker %d was cut off, and gets no extra time for that", broker.node_id)
+
     def _mark_heard(self, node_id: NodeId, epoch: BrokerEpoch) -> None:
         if self._unheard.get(node_id) == epoch:
             del self._unheard[node_id]

@@ -55,6 +55,8 @@ class BrokenLinks:
         if image is None:
             raise NotController("this node is not the active controller")
         broker = check_broker_epoch(image, request.broker_id, request.broker_epoch)
+        if request.has_outlived_a_cut:
+            self._fencing.note_cut(broker)
         now_ms = self._clock.monotonic_ms()
         # A fenced broker follows no leader that must wait for it.
         links = [

@@ -18,7 +18,7 @@ from raftlog.system.shells import SHELL
 from raftlog.text.display import duration_text
 from raftlog.text.shell import shell_command
 
-from .checks.nodes import MAY_WORK_ELSEWHERE, WITHOUT_CONTROLLER, is_refusal
+from .checks.nodes import MAY_WORK_ELSEWHERE, WITHOUT_CONTROLLER, is_stopped
 from .facts import Damage
 from .findings import Fix, listed, verb
 
@@ -65,11 +65,13 @@ def quorum_damages(path: Path, nodes: Sequence[StoredController]) -> Iterator[Da
     if not notes:
         return
     # Use a note that reports a lost quorum if there is one, and otherwise the newest.
-    note = max((note for _, note in notes), key=lambda note: (note.is_lost, note.seen_ms))
+    node, note = max(notes, key=lambda pair: (pair[1].is_lost, pair[1].seen_ms))
     if note.is_lost:
         yield lost(path, note.empty, is_here=newest is not None)
     elif len(nodes) == 1 or now_ms - note.seen_ms < FRESH_MS:
-        yield without_majority(path, note, age_ms=now_ms - note.seen_ms)
+        yield without_majority(
+            path, note, own_host=_controller_host(node), age_ms=now_ms - note.seen_ms
+        )
 
 
 def lost(path: Path, empty: Sequence[int], *, is_here: bool) -> Damage:
@@ -94,7 +96,16 @@ def lost(path: Path, empty: Sequence[int], *, is_here: bool) -> Damage:
     )
 
 
-def without_majority(path: Path, note: Missing, *, age_ms: int) -> Damage:
+def _controller_host(node: StoredController) -> str:
+    """Return the host of the node's controller listener, or "" if it is not known."""
+    settings = node.settings
+    if settings is None:
+        return ""
+    names = settings.controller_listener_names
+    return next((each.host for each in settings.endpoints if each.listener in names), "")
+
+
+def without_majority(path: Path, note: Missing, *, own_host: str, age_ms: int) -> Damage:
     absent = sorted({*note.silent, *note.empty})
     is_now = age_ms < FRESH_MS
     state = (
@@ -115,7 +126,8 @@ def without_majority(path: Path, note: Missing, *, age_ms: int) -> Damage:
         "raftlog", "start", "-c", "DIR" if machine_directory(path / CONFIG_FILE) else "FILE"
     )
     when = "on the machines of the missing controllers"
-    unheard = [node_id for node_id, reason in note.silent.items() if not is_refusal(reason)]
+    # If this controller listens on loopback, so do the others.
+    unheard = [each for each, reason in note.silent.items() if not is_stopped(own_host, reason)]
     may_work = 2 * len(unheard) > len(note.voters)
     if may_work:
         when += ", if they do not run"

@@ -29,7 +29,7 @@ from raftlog.codes import ApiKey
 from raftlog.system.clocks import wall_ms
 from raftlog.text.addresses import Server
 
-from .checks.nodes import is_missing, is_refusal
+from .checks.nodes import is_missing, is_stopped
 from .connections import AnsweringBrokers, probe
 from .facts import Broker, Clock, Facts, Quorum, Voter
 
@@ -210,7 +210,8 @@ class Survey:
         """True unless the node's broker answers, or is known not to run."""
         if node in self._answering():
             return False
-        return node not in self._nodes or not is_refusal(self._nodes[node].silence or "")
+        broker = self._nodes.get(node)
+        return broker is None or not is_stopped(broker.host, broker.silence or "")
 
     def _ask_controller(self, address: str) -> View | None:
         """Return None if this machine can't find out whether the controller works."""
@@ -218,7 +219,7 @@ class Survey:
             server = parse_servers(address)[0]
             client = probe(self.session, (server.host, server.port))
             if isinstance(client, ClientError):
-                return NO_CONTROLLER if is_refusal(str(client)) else None
+                return NO_CONTROLLER if is_stopped(server.host, str(client)) else None
             with client:
                 asked_ms = wall_ms()
                 view = _view_in(describe_quorum(client), asked_ms=asked_ms)

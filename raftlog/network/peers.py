@@ -62,6 +62,10 @@ class PeerClosed(PeerUnreachable):
     """The other side has closed or reset the connection."""
 
 
+class PeerReset(PeerClosed):
+    """The connection was reset, by the other side or by a firewall."""
+
+
 class PeerRefused(PeerUnreachable):
     """This node and the other one do not accept each other's certificate or password."""
 
@@ -357,7 +361,7 @@ class _PeerProtocol(FrameConnection):
         else:
             self._fail_all(
                 f"the connection to {self.peer} was lost" + (f": {exc}" if exc is not None else ""),
-                PeerClosed if isinstance(exc, ConnectionError) else PeerUnreachable,
+                PeerReset if isinstance(exc, ConnectionError) else PeerUnreachable,
             )
 
     def eof_received(self) -> bool | None:

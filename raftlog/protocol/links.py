@@ -49,6 +49,8 @@ class ReportLinksRequest:
     broker_id: int = field(metadata={"kafka_type": "int32"})
     broker_epoch: int = field(metadata={"kafka_type": "int64"})
     links: tuple[SuspectLink, ...]
+    # True once after heartbeats were lost, if the broker kept running and found a link silent.
+    has_outlived_a_cut: bool = field(metadata={"kafka_type": "bool"})
 
 
 @fields_only

@@ -45,6 +45,7 @@ SNAPSHOT_PIECE_BYTES: Final = 1024 * 1024
 SNAPSHOT_BYTES_MAX: Final = 4 * 1024 * 1024 * 1024
 CONNECT_TIMEOUT_MS: Final = 1000
 RETRY_PAUSE_MS: Final = 50
+WARN_AFTER_MS: Final = 5000  # A shorter outage may be an election.
 
 logger = logging.getLogger(__name__)
 
@@ -88,6 +89,8 @@ class MetadataFetcher:
         self._leader_epoch: LeaderEpoch = 0
         self._image = MetadataImage()
         self._task: asyncio.Task[None] | None = None
+        self._problems: dict[NodeId, str] = {}  # Of each controller, since the last response.
+        self._warn_at_ms: int | None = None
         self.high_watermark: Offset = -1  # From the leader's last response, -1 before the first.
 
     @property
@@ -137,10 +140,25 @@ class MetadataFetcher:
                 # Another cluster is fatal only at an address from the settings.
                 if isinstance(error, WrongCluster) and self._controllers.is_configured(place):
                     raise
-                logger.debug("metadata fetch from controller %d failed: %s", node_id, error)
+                self._note_failure(node_id, error)
                 self._set_leader(NO_NODE, self._leader_epoch)
                 self._turn += 1
             await asyncio.sleep(RETRY_PAUSE_MS / 1000)
+
+    def _note_failure(self, node_id: NodeId, error: Exception) -> None:
+        """Warn once in each outage. A new broker could otherwise wait in silence for ever."""
+        logger.debug("metadata fetch from controller %d failed: %s", node_id, error)
+        now_ms = self._environment.clock.monotonic_ms()
+        if not self._problems:
+            self._warn_at_ms = now_ms + WARN_AFTER_MS
+        self._problems[node_id] = str(error)
+        if self._warn_at_ms is not None and now_ms >= self._warn_at_ms:
+            self._warn_at_ms = None
+            logger.warning(
+                "this broker reaches no active controller: %s. "
+                "Check that the controllers run, and that their port is open to this machine",
+                "; ".join(self._problems.values()),
+            )
 
     def _set_leader(self, node_id: NodeId, epoch: LeaderEpoch) -> None:
         self._leader_epoch = max(epoch, self._leader_epoch)
@@ -192,6 +210,7 @@ class MetadataFetcher:
         if answer.error_code:
             raise PeerUnreachable(f"controller {node_id} answers {answer.error_code.name}")
 
+        self._problems.clear()
         # If only the address of this controller is known, its response gives its real id.
         leader_id = answer.current_leader.leader_id
         has_learned_id = leader_id != NO_NODE and node_id <= FIRST_UNKNOWN_ID

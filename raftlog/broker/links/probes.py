@@ -12,13 +12,14 @@ from raftlog.core.replication.links import Link
 from raftlog.environment import Network
 from raftlog.ids import NodeId, Offset
 from raftlog.network.peer_login import PeerLogin
-from raftlog.network.peers import PeerConnection, PeerUnreachable
+from raftlog.network.peers import PeerConnection, PeerReset, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.links import VERSION
 
 TIMEOUT_MS: Final = 4000
-# The connection is kept open, because a new one is slow just when packets are lost.
-KEEP_OPEN_S: Final = 30.0
+# The connection is kept open, because a new one is slow just when packets are lost. It is used
+# before TCP sends a keepalive, which a firewall could answer with a reset while no probe is open.
+KEEP_OPEN_S: Final = 4.0
 # More than one Ethernet frame. A link with a wrong MTU passes small packets, but no records.
 PADDING: Final = bytes(2000)
 
@@ -93,7 +94,7 @@ class Prober:
             self._failed(error)
             return
         self._error = None
-        self._link.note_progress()
+        self._link.note_probe_answered()
         if response.is_fenced:
             self._on_fenced(response.metadata_offset)
 
@@ -102,14 +103,15 @@ class Prober:
         self._peer = None
         # The error of a request does not name the address, but that of a new connection does.
         self._error = None if was_connected else str(error)
-        if isinstance(error.__cause__, ConnectionRefusedError):
-            self._link.note_refused()
+        if not was_connected:
+            if error.is_closed_by_peer:
+                self._link.note_refused()
+        elif isinstance(error, PeerReset):
+            pass  # A firewall may have answered the probe.
         elif error.is_closed_by_peer:
             self._link.note_closed()
         else:
-            self._link.note_timeout(was_connected=was_connected)
-            if was_connected:
-                self._on_timeout()
+            self._on_timeout()
 
     async def _connected(self) -> PeerConnection:
         if self._peer is None or self._peer.closed:

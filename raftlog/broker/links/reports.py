@@ -57,6 +57,7 @@ class LinkReporter(OccasionalWork):
             "broker_id": self._hosted.node_id,
             "broker_epoch": self._hosted.own_broker_epoch,
             "links": suspects,
+            "has_outlived_a_cut": self._links.has_outlived_a_cut,
         }
         # Reports continue until the controller has received an empty one.
         self._due_s = 0.0

@@ -50,3 +50,7 @@ class Patience:
         wanted_ms = min(MARGIN * delay_ms, self._limit_ms)
         self._allowances[machine] = _Allowance(max(before_ms, wanted_ms), now_ms + MEMORY_MS)
         return wanted_ms > before_ms
+
+    def forget(self, machine: str | NodeId) -> bool:
+        """End the extra time of a machine. Return True if it had some."""
+        return self._allowances.pop(machine, None) is not None

@@ -62,7 +62,6 @@ class Link:
         self.silent_ms = 0
         self.is_broken = False
         self.is_down = False  # True if the peer's process has probably ended.
-        self._open_connection_timed_out = False
         self._was_heard = False
         self._was_fetched = False
         self._failure_count = 0
@@ -92,24 +91,24 @@ class Link:
     def note_progress(self) -> None:
         self.silent_ms = 0
         self.is_broken = False
-        self.is_down = False
-        self._open_connection_timed_out = False
         self._was_heard = True
 
-    def note_timeout(self, *, was_connected: bool) -> None:
-        self._open_connection_timed_out = was_connected
+    def note_probe_answered(self) -> None:
+        """Only this shows that the peer runs. Bytes of a fetch may be older than a close."""
+        self.note_progress()
+        self.is_down = False
 
     def note_closed(self) -> None:
-        """Note that the peer has closed a connection, as happens when its process ends."""
+        """Note that the peer has closed an open connection, as happens when its process ends."""
         self.is_down = True
 
     def note_refused(self) -> None:
         """Note that a new connection was refused.
 
-        If an open one fell silent just before, a firewall is rejecting them. A process that ends
-        closes its connections, and a machine that reboots first answers nothing at all.
+        A peer that has answered before would have closed a connection if its process had ended. So
+        a firewall may be rejecting this broker, while the peer takes over its partitions.
         """
-        if not self._open_connection_timed_out:
+        if not self._was_heard:
             self.is_down = True
 
     @property
@@ -143,6 +142,8 @@ class BrokerLinks:
         self.is_cut_off = False  # True while no controller answers its heartbeats.
         self._cut_off_ms = 0
         self._must_rejoin = False
+        # True until the controller knows that a link, and not a pause, has delayed the heartbeats.
+        self.has_outlived_a_cut = False
         # The end of the newest metadata in which another broker has seen this one fenced.
         self._fenced_offset: Offset = 0
         # The controller's end of the metadata, or None if it has not answered since the last cut.
@@ -158,11 +159,13 @@ class BrokerLinks:
             link.advance(
                 elapsed_ms, session_timeout_ms=self.session_timeout_ms, is_fetched=peer in followed
             )
+            if is_cut_off and link.silent_ms >= BROKEN_MS and not link.is_down:
+                self.has_outlived_a_cut = True
 
     @property
     def is_healthy(self) -> bool:
         """True if there is nothing to report or to act on."""
-        if self.is_cut_off or self.successors:
+        if self.is_cut_off or self.successors or self.has_outlived_a_cut:
             return False
         return not any(link.is_suspect for link in self.by_peer.values())
 
@@ -179,6 +182,7 @@ class BrokerLinks:
         if self._controller_offset is None:
             self._controller_offset = metadata_offset
         self._must_rejoin = must_rejoin
+        self.has_outlived_a_cut = False
 
     def unreliable_leaders(self) -> frozenset[NodeId]:
         """Return the brokers whose ISRs this broker should not rejoin yet."""

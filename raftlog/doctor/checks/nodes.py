@@ -28,9 +28,13 @@ MAY_WORK_ELSEWHERE: Final = (
 )
 
 
-def is_refusal(reason: str) -> bool:
-    """True if the error of a connection shows that the machine is there, but the node is not."""
-    return "connection refused" in reason.lower() or "actively refused" in reason  # On Windows.
+def is_stopped(host: str, reason: str) -> bool:
+    """True if the error of a connection proves that a node does not run.
+
+    A refusal from another machine proves nothing, because a firewall may have sent it.
+    """
+    is_refusal = "connection refused" in reason.lower() or "actively refused" in reason  # Windows.
+    return is_refusal and is_loopback(host)
 
 
 def is_missing(voter: Voter) -> bool:
@@ -267,7 +271,10 @@ def _without_controller(facts: Facts, quorum: Quorum) -> Finding:
             Level.PROBLEM,
             f"there is no active controller within reach: {unheard} can't be asked",
             MAY_WORK_ELSEWHERE,
-            (Fix("raftlog doctor DIR", f"on the machines of {unheard}"),),
+            (
+                Fix("raftlog doctor DIR", f"on the machines of {unheard}"),
+                Fix(start_command(facts, of_machine=bool(facts.machines)), "if they do not run"),
+            ),
             is_cause=True,
         )
     fixes = [

@@ -36,7 +36,12 @@ def outcome(broken, *, assignments=ROTATED, minimum=2, silent=(), silent_ms=3000
                     for source, target in broken
                     if source == broker.node_id
                 ]
-                report = fields(broker_id=broker.node_id, broker_epoch=broker.epoch, links=links)
+                report = fields(
+                    broker_id=broker.node_id,
+                    broker_epoch=broker.epoch,
+                    links=links,
+                    has_outlived_a_cut=False,
+                )
                 world.active.report_links(report)
                 await asyncio.sleep(0.01)
         partitions = world.image.topics["t"].partitions.values()

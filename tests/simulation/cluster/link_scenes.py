@@ -77,11 +77,23 @@ class FlappingLink(Scene):
         self._cluster.network.heal()
 
 
-class SecondFault(Scene):
-    """After a short fault, the controller is more patient with that machine."""
+class FlappingNode(Scene):
+    """A bad cable is not taken for an overloaded machine, which the others would wait for."""
 
     async def _strike(self) -> None:
-        for hold_s, limit_s in ((6, PAUSE_S_MAX), (14, SECOND_PAUSE_S_MAX)):
+        for number in range(4):
+            self._block("both", ISOLATED_A)
+            limit_s = PAUSE_S_MAX if number < 2 else NO_PAUSE_S_MAX
+            await self._observe("pause at each flap", for_s=7, pause_s_max=limit_s)
+            self._cluster.network.heal()
+            await asyncio.sleep(4)
+
+
+class SecondFault(Scene):
+    """After a very short fault, the controller is more patient with that machine."""
+
+    async def _strike(self) -> None:
+        for hold_s, limit_s in ((2.8, PAUSE_S_MAX), (14, SECOND_PAUSE_S_MAX)):
             self._block("both", ISOLATED_A)
             await self._observe("slow failover", for_s=hold_s, pause_s_max=limit_s)
             await self._repair()

@@ -93,17 +93,24 @@ def test_one_controller_has_missed_the_others(
 
 
 @pytest.mark.parametrize(
-    ("reason", "is_offered"), [("Connection refused", True), ("timed out", False)]
+    ("host", "reason", "is_offered"),
+    [
+        ("127.0.0.1", "Connection refused", True),
+        ("127.0.0.1", "timed out", False),
+        ("192.0.2.3", "Connection refused", False),  # A firewall may have refused.
+    ],
 )
 def test_no_recovery_is_offered_if_the_others_may_have_a_quorum(
-    tmp_path: Path, reason: str, is_offered: bool
+    tmp_path: Path, host: str, reason: str, is_offered: bool
 ) -> None:
     node = prepare(tmp_path, 3)
+    settings = node / "server.properties"
+    settings.write_text(settings.read_text("utf-8").replace("127.0.0.1", host), "utf-8")
     silent = {1: reason, 2: reason}
     now_ms = time.time_ns() // 1_000_000
     note = Missing(node_id=3, seen_ms=now_ms, voters=(1, 2, 3), silent=silent, empty=())
     (node / "data" / "__cluster_metadata-0" / FILE).write_bytes(msgspec.json.encode(note))
-    (found,) = findings(node)
+    (found,) = [each for each in findings(node) if "no active controller" in each.text]
     assert any("quorum recover" in fix.command for fix in found.fixes) == is_offered
 
 

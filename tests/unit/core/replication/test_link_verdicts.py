@@ -92,17 +92,15 @@ def test_a_silent_broker_of_the_same_machine_isolates_nobody():
     assert not links.successors
 
 
-@pytest.mark.parametrize("is_reboot", [False, True], ids=["firewall", "reboot"])
-def test_refusals_end_an_isolation_unless_a_firewall_sends_them(is_reboot):
+@pytest.mark.parametrize("has_closed", [False, True], ids=["firewall", "ended"])
+def test_refusals_isolate_a_broker_unless_its_peers_have_closed_their_connections(has_closed):
     links = connected()
-    wait(links, 5000, is_cut_off=True)
     for link in links.by_peer.values():
-        link.note_timeout(was_connected=True)
-        if is_reboot:
-            link.note_timeout(was_connected=False)
+        if has_closed:
+            link.note_closed()
         link.note_refused()
     wait(links, 5000, is_cut_off=True)
-    assert links.successors == (set() if is_reboot else {2, 3})
+    assert links.successors == (set() if has_closed else {2, 3})
 
 
 def test_a_large_cluster_does_not_probe_all_pairs():
