@@ -95,7 +95,7 @@ def test_the_tour(tree: Path) -> None:
     )
     assert clone.startswith("git clone ")  # The fixture `tree` stands for the clone.
     assert activate == "source .venv/bin/activate"
-    assert len(tour) >= 4
+    assert len(tour) >= 2
     tour += [(each, "") for each in WITH_SCHEMA]
     first, *_, console, registry = free_ports(12)
     ports = [

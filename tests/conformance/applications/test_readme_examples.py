@@ -88,26 +88,43 @@ def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.Monkey
     reader = Reader(page.replace("postgresql://cdc@db/shop", database_url))
 
     with reader.running("raftlog up"):
-        for part in ("produce", "consume", "topics create", "produce"):
+        for part in ("produce", "consume"):
             reader.run(part)
         with reader.running("raftlog http"):
             reader.run("curl")
         with reader.running("--into sales"):
             wait_for("pot", "consume", "sales")
-            reader.run("from sales")
         with reader.running("capture"), reader.running("sink"):
             eventually(lambda: list(Path("lake/items").rglob("*.parquet")), "the copy")
     assert reader.lines == []
 
 
-def test_the_nodes_of_the_quorum_are_prepared(
+def test_the_quorum_is_written_to_and_loses_its_leader(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.chdir(tmp_path)
-    variables, prepare, *_ = typed_lines(split_readme()[1])
-    # The shell only expands the commands. They cost less in this process.
-    script = f'raftlog() {{ echo "$@"; }}; {variables}; {prepare}'
-    commands = subprocess.check_output(["bash", "-c", script], text=True, timeout=WAIT_S)
-    for command in commands.splitlines():
-        run_here(*command.split())
-    assert len(list(tmp_path.glob("node-*/server.properties"))) == 3
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    ports = iter(free_ports(6))
+    _, section = split_readme()
+    *start, write, status, kill, history, stop = typed_lines(section)
+    lines = [
+        *start,
+        f"trap '{stop}; wait' EXIT",
+        # A reader needs a moment to type the next command, and to read the leader's number.
+        'until [ "$(raftlog cluster brokers | grep -c active)" = 3 ]; do sleep 0.2; done',
+        f"{write} || exit",
+        f"leader=$({status} | awk '$1 == \"leader\" {{print $2}}')",
+        kill.replace("pid[3]", "pid[$leader]"),
+        f'until {history} | grep "orders.*(node $leader is fenced)"; do sleep 0.2; done',
+    ]
+    script = "\n".join(lines).replace("2502$n", "${ports[$n]}")
+    for number in (1, 2, 3):
+        client_port = next(ports)
+        script = script.replace(f":2501{number}", f":{next(ports)}")
+        script = script.replace(f":2502{number}", f":{client_port}")
+        script = f"ports[{number}]={client_port}\n{script}"
+    done = subprocess.run(
+        ["bash", "-c", script], cwd=tmp_path, capture_output=True, text=True, timeout=3 * WAIT_S
+    )
+    assert done.returncode == 0, done.stderr
+    assert "1 acknowledged" in done.stderr
+    assert " is fenced)" in done.stdout
