@@ -19,8 +19,8 @@ class NodeNetwork(OsNetwork):
         """`bindings` has the addresses on which to listen in place of a host, by host and port."""
         self._names = names
         self._bindings = bindings
-        # When the last attempt at an address and port began, unless it has succeeded.
-        self._tried_s: dict[tuple[str, int], float] = {}
+        # When an attempt at an address and port last failed, unless a later one has succeeded.
+        self._failed_s: dict[tuple[str, int], float] = {}
 
     async def listen(
         self, factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
@@ -32,7 +32,7 @@ class NodeNetwork(OsNetwork):
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         addresses = await self._names.addresses(host) if is_name(host) else [host]
         # A silent address uses up the caller's time, so the next attempt begins with another one.
-        *others, last = sorted(addresses, key=lambda each: self._tried_s.get((each, port), -1.0))
+        *others, last = sorted(addresses, key=lambda each: self._failed_s.get((each, port), -1.0))
         for address in others:
             with contextlib.suppress(OSError):
                 return await self._connect_to(factory, address, port)
@@ -41,9 +41,12 @@ class NodeNetwork(OsNetwork):
     async def _connect_to(
         self, factory: Callable[[], asyncio.BaseProtocol], address: str, port: int
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
-        self._tried_s[address, port] = asyncio.get_running_loop().time()
-        transport, protocol = await super().connect(factory, address, port)
-        self._tried_s.pop((address, port), None)
+        try:
+            transport, protocol = await super().connect(factory, address, port)
+        except (OSError, asyncio.CancelledError):  # The caller's timeout cancels the attempt.
+            self._failed_s[address, port] = asyncio.get_running_loop().time()
+            raise
+        self._failed_s.pop((address, port), None)
         if not transport.is_closing():
             keep_alive(transport.get_extra_info("socket"))
         return transport, protocol

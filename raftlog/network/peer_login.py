@@ -29,6 +29,7 @@ class Login:
         self._sasl = sasl
         self._tls = tls
         self._turns = LoginTurns()
+        self.cluster_id: str | None = None  # The cluster to which the other nodes must belong.
 
     async def encrypt(self, connection: FrameConnection, host: str) -> None:
         """Make the TLS handshake, if the listener has TLS.

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeAlias
 from raftlog.background import TIMER_PRECISION_S, Alarm, BackgroundTasks
 from raftlog.environment import Buffer, Network
 from raftlog.errors import ErrorCode, RaftlogError, UnsupportedVersion
+from raftlog.ids import NodeId
 from raftlog.network.addresses import socket_problem
 from raftlog.network.connection import JOIN_BYTES_MAX
 from raftlog.network.frame_connection import FrameConnection, OnClose, OnFrame, Send
@@ -96,15 +97,22 @@ class PeerConnection:
         client_id: str | None,
         timeout_ms: int,
         login: Login | None = None,
+        node_id: NodeId | None = None,
     ) -> PeerConnection:
         """Connect, ask the node for its API versions, and log in.
 
         `timeout_ms` applies to each step, because TLS and a login take up to seven round trips. So
         a short timeout finds a silent node quickly, and still suffices on a slow network.
 
+        With `node_id`, the node must have that id and belong to the login's cluster (KIP-1242). A
+        stale name or a reused address may lead to another one.
+
         Without a `login`, the listener must be PLAINTEXT. Raises PeerUnreachable, PeerRefused.
         """
         where = f"{host}:{port}"
+        expected: dict[str, Any] = {}
+        if node_id is not None and login is not None and login.cluster_id is not None:
+            expected = {"cluster_id": login.cluster_id, "node_id": node_id}
         peer: PeerConnection | None = None
         is_ready = False
         deadline = asyncio.timeout(timeout_ms / 1000)
@@ -123,7 +131,7 @@ class PeerConnection:
                     await login.encrypt(protocol, host)
                 begin_step()
                 # The deadline must come before the request's own, because its error names the node.
-                await peer._ask_versions(timeout_ms=2 * timeout_ms)
+                await peer._ask_versions(expected, timeout_ms=2 * timeout_ms)
                 if login is not None:
                     begin_step()
                     await peer._log_in(login, timeout_ms=2 * timeout_ms, on_answer=begin_step)
@@ -266,7 +274,7 @@ class PeerConnection:
             _log.warning("closing the connection to %s: %s", self.peer, error)
             self.close()
 
-    async def _ask_versions(self, *, timeout_ms: int) -> None:
+    async def _ask_versions(self, expected: Mapping[str, Any], *, timeout_ms: int) -> None:
         """Send ApiVersions.
 
         A node without our version of it answers in version 0, with the versions that it has
@@ -274,7 +282,9 @@ class PeerConnection:
         """
         _, version = API_VERSIONS[ApiKey.API_VERSIONS]
         for _ in range(2):
-            body = encode_request_body(ApiKey.API_VERSIONS, version, CLIENT_SOFTWARE)
+            body = encode_request_body(
+                ApiKey.API_VERSIONS, version, {**CLIENT_SOFTWARE, **expected}
+            )
             response = await self.request_raw(
                 ApiKey.API_VERSIONS, version, [body], timeout_ms=timeout_ms
             )
@@ -286,6 +296,10 @@ class PeerConnection:
             except MalformedFrame as error:
                 raise PeerUnreachable(f"{self.peer}: {error}") from error
             if not refused:
+                if code == ErrorCode.rebootstrap_required:
+                    raise PeerUnreachable(
+                        f"{self.peer} is not node {expected.get('node_id')} of this cluster"
+                    )
                 if code:
                     raise PeerUnreachable(f"{self.peer} answered ApiVersions with {code.name}")
                 self._versions = versions

@@ -277,6 +277,7 @@ class BrokerRole:
             self.replicas,
         ):
             dynamic.subscribe(part.login.reconfigure)
+            part.login.cluster_id = self._cluster_id
 
     def _connect_transactions(self) -> None:
         """Create the transaction coordinators, and their two links to the partitions.
@@ -384,6 +385,7 @@ class BrokerRole:
         )
         self._dynamic.subscribe(archive_manager.archive.reconfigure)
         self._dynamic.subscribe(archive_manager.channels.login.reconfigure)
+        archive_manager.channels.login.cluster_id = self._cluster_id
         return archive_manager
 
     def _router(self, access: Access | None, quotas: QuotaMeter) -> Router:

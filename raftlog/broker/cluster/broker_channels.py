@@ -106,6 +106,7 @@ class BrokerChannels:
             client_id=self._client_id,
             timeout_ms=CONNECT_TIMEOUT_MS,
             login=self.login,
+            node_id=node_id,
         )
 
     def _metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:

@@ -34,6 +34,7 @@ class Prober:
         link: Link,
         *,
         own_id: NodeId,
+        peer_id: NodeId,
         address: tuple[str, int],
         on_fenced: Callable[[Offset], None],
         on_timeout: Callable[[], None],
@@ -46,6 +47,7 @@ class Prober:
         self._login = login
         self._link = link
         self._own_id = own_id
+        self._peer_id = peer_id
         self._address = address
         self._on_fenced = on_fenced
         self._on_timeout = on_timeout
@@ -122,6 +124,7 @@ class Prober:
                 client_id=f"broker-{self._own_id}-probe",
                 timeout_ms=TIMEOUT_MS,
                 login=self._login,
+                node_id=self._peer_id,
             )
             self._peer.on_close(partial(self._closed, self._peer))
         return self._peer

@@ -136,6 +136,7 @@ class LinkWatch:
             self._replicas.login,
             link,
             own_id=self._settings.node_id,
+            peer_id=peer,
             address=(endpoint.host, endpoint.port),
             on_fenced=self._links.note_fenced,
             on_timeout=partial(self._replace_connections, peer, link),

@@ -146,6 +146,7 @@ class ReplicaReads:
             client_id=client_id,
             timeout_ms=CONNECT_TIMEOUT_MS,
             login=self._login,
+            node_id=node_id,
         )
 
     async def _close_if_gone(self, node_id: NodeId, peer: PeerConnection) -> None:

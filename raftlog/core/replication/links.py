@@ -181,6 +181,8 @@ class BrokerLinks:
         """Note the controller's response to a report."""
         if self._controller_offset is None:
             self._controller_offset = metadata_offset
+            # After a recovery of the quorum, its log may be shorter than the one a peer has seen.
+            self._fenced_offset = min(self._fenced_offset, metadata_offset)
         self._must_rejoin = must_rejoin
         self.has_outlived_a_cut = False
 

@@ -212,6 +212,25 @@ class ForgottenConnections(Scene):
         await self._observe("slow failover", for_s=12, pause_s_max=PAUSE_S_MAX)
 
 
+class WrongBroker(Scene):
+    """For one node, the address of a broker leads to another one."""
+
+    async def _strike(self) -> None:
+        cluster = self._cluster
+        source = self._ids["a"]
+        wanted, _ = cluster.ports_of(self._ids["b"])
+        other, _ = cluster.ports_of(self._ids["c"])
+
+        async def misroute(right: Any, network: Any, node: Any, factory: Any, port: int) -> Any:
+            return await right(
+                network, node, factory, other if (node, port) == (source, wanted) else port
+            )
+
+        with around(SimulatedNetwork, "connect", misroute):
+            cluster.network.break_connections(source, self._ids["b"])
+            await self._observe("slow failover", for_s=10, pause_s_max=PAUSE_S_MAX)
+
+
 class NoNewConnections(Scene):
     """A follower returns over the connections that it has, because brokers refuse new ones."""
 

@@ -119,7 +119,11 @@ def test_a_node_gets_past_bad_addresses_and_keeps_its_connection_alive(
             first = asyncio.create_task(network.connect(asyncio.Protocol, "north", port))
             await is_waiting.wait()
             first.cancel()
-            transport, _ = await network.connect(asyncio.Protocol, "north", port)
+            await asyncio.wait([first])
+            (transport, _), (second, _) = await asyncio.gather(
+                *(network.connect(asyncio.Protocol, "north", port) for _ in range(2))
+            )
+            second.close()
             opened = transport.get_extra_info("socket")
             assert opened.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             if sys.platform == "linux":

@@ -337,6 +337,7 @@ class LeaderFetcher:
                     client_id=f"broker-{self._hosted.node_id}-fetcher",
                     timeout_ms=CONNECT_TIMEOUT_MS,
                     login=self._login,
+                    node_id=self._leader,
                 )
             except PeerUnreachable as error:
                 self.fails_to_connect = True
