@@ -12,7 +12,7 @@ from raftlog.core.replication.links import Link
 from raftlog.environment import Network
 from raftlog.ids import NodeId, Offset
 from raftlog.network.peer_login import PeerLogin
-from raftlog.network.peers import PeerConnection, PeerReset, PeerUnreachable
+from raftlog.network.peers import PeerClosed, PeerConnection, PeerReset, PeerUnreachable
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.links import VERSION
 
@@ -20,8 +20,18 @@ TIMEOUT_MS: Final = 4000
 # The connection is kept open, because a new one is slow just when packets are lost. It is used
 # before TCP sends a keepalive, which a firewall could answer with a reset while no probe is open.
 KEEP_OPEN_S: Final = 4.0
+REJECTED_WITHIN_S: Final = 0.5  # A firewall resets a connection one round trip after a probe.
 # More than one Ethernet frame. A link with a wrong MTU passes small packets, but no records.
 PADDING: Final = bytes(2000)
+
+
+def _has_ended(error: PeerUnreachable, *, was_connected: bool, waited_s: float) -> bool:
+    """True if a probe has failed because the peer's process has ended, and not at a firewall."""
+    if not isinstance(error, PeerClosed):
+        return False  # No connection was made.
+    if waited_s >= REJECTED_WITHIN_S:
+        return True  # The process hung with the unread probe, and then died.
+    return was_connected and not isinstance(error, PeerReset)
 
 
 class Prober:
@@ -87,33 +97,34 @@ class Prober:
 
     async def _probe(self, padding: bytes) -> None:
         fields = {"broker_id": self._own_id, "padding": padding}
+        began_s = self._loop.time()
         try:
             peer = await self._connected()
             response = await peer.request(
                 ApiKey.RAFTLOG_PROBE, fields, version=VERSION, timeout_ms=TIMEOUT_MS
             )
         except PeerUnreachable as error:
-            self._failed(error)
+            self._failed(error, waited_s=self._loop.time() - began_s)
             return
         self._error = None
         self._link.note_probe_answered()
+        if peer.closed:  # It was closed together with the response.
+            self._link.note_closed()
         if response.is_fenced:
             self._on_fenced(response.metadata_offset)
 
-    def _failed(self, error: PeerUnreachable) -> None:
+    def _failed(self, error: PeerUnreachable, *, waited_s: float) -> None:
         was_connected = self._peer is not None
         self._peer = None
         # The error of a request does not name the address, but that of a new connection does.
         self._error = None if was_connected else str(error)
-        if not was_connected:
-            if error.is_closed_by_peer:
-                self._link.note_refused()
-        elif isinstance(error, PeerReset):
-            pass  # A firewall may have answered the probe.
-        elif error.is_closed_by_peer:
+        if not error.is_closed_by_peer:
+            if was_connected:
+                self._on_timeout()
+        elif _has_ended(error, was_connected=was_connected, waited_s=waited_s):
             self._link.note_closed()
         else:
-            self._on_timeout()
+            self._link.note_refused()
 
     async def _connected(self) -> PeerConnection:
         if self._peer is None or self._peer.closed:

@@ -255,6 +255,10 @@ class Call:
                 await self.waiter.wait(min(SLOW_S, delivery.deadline_s - monotonic_s()))
                 if not delivery.is_done:
                     self._check_unanswered(delivery, sent_s)
+        except GeneratorExit:
+            # The garbage collector may close an abandoned call in a thread that holds the lock.
+            delivery.deadline_s = -math.inf
+            raise
         except BaseException:
             self._producer.cancel(delivery)
             raise

@@ -16,13 +16,11 @@ import math
 import threading
 import time
 from collections.abc import Iterable, Mapping
-from functools import partial
 from typing import Final, TypeAlias
 
 from raftlog.backoff import Backoff
 from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.client.known_brokers import Address
-from raftlog.client.locks import run_locked
 from raftlog.client.session import RETRY_PAUSE_S, Session
 from raftlog.records.sending.producers import BATCH_BYTES_DEFAULT, LINGER_MS
 from raftlog.records.sending.topics import TOPICS_MAX, UNUSED_S_MAX, Topic, Topics
@@ -39,7 +37,6 @@ from .waiting import wake_all
 LANES: Final = 8
 REQUEST_BYTES: Final = BATCH_BYTES_DEFAULT  # A request of this size takes no further batch.
 KEEP_ALIVE_S: Final = 10.0
-CANCEL_S_MAX: Final = 0.5  # A cancelled call waits this long for the lock.
 # A former leader gets this long to answer. Without idempotence, a retry could write records twice.
 FORMER_LEADER_S_MAX: Final = 1.0
 # Records without keys fill the batches of one partition. They move on after the next answer.
@@ -90,23 +87,18 @@ class SharedProducer:
 
     def give_up(self, delivery: Delivery, cause: ClientError | None) -> None:
         """Fail a delivery's unanswered records, and end requests for which no other call waits."""
+        now_s = monotonic_s()
         with self._lock:
-            self._give_up(delivery, cause)
+            delivery.give_up(cause)
+            for link in self._links.values():
+                pieces = (piece for batch in link.batches for piece in reversed(batch.pieces))
+                if link.batches and not any(piece.delivery.is_wanted(now_s) for piece in pieces):
+                    link.abort()
 
     def cancel(self, delivery: Delivery) -> None:
         """Give up the delivery of a call that was cancelled or interrupted."""
-        delivery.deadline_s = -math.inf
-        # The garbage collector can close an abandoned call in a thread that holds the lock.
-        give_up = partial(self._give_up, delivery, None)
-        run_locked(self._lock, give_up, timeout_s=CANCEL_S_MAX, if_busy=lambda: None)
-
-    def _give_up(self, delivery: Delivery, cause: ClientError | None) -> None:
-        now_s = monotonic_s()
-        delivery.give_up(cause)
-        for link in self._links.values():
-            pieces = (piece for batch in link.batches for piece in reversed(batch.pieces))
-            if link.batches and not any(piece.delivery.is_wanted(now_s) for piece in pieces):
-                link.abort()
+        delivery.deadline_s = -math.inf  # This holds even if Ctrl-C comes again.
+        self.give_up(delivery, None)
 
     def refusal_for(self, topic: Topic) -> ClientError | None:
         """Return why a leader that answers can't be used, such as a refused login."""
