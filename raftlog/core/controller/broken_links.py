@@ -28,7 +28,6 @@ from raftlog.core.decision import ITEMS_PER_STEP, Deciding, Decision
 from raftlog.core.metadata import records as r
 from raftlog.core.metadata.entities import separate_copies
 from raftlog.core.metadata.image import MetadataImage, Partition, Topic
-from raftlog.core.replication.links import LATE_MS
 from raftlog.ids import NO_NODE, NodeId
 
 REPORT_LIFETIME_MS: Final = 5000  # A broker with suspect links reports several times a second.
@@ -95,7 +94,7 @@ class LinkReports:
         suspects = [
             link for link in self._suspects(now_ms) if link.source in live and link.target in live
         ]
-        confirmed = {link.ends for link in suspects if _is_confirmed(link, live)}
+        confirmed = {link.ends: link for link in suspects if _is_confirmed(link, live)}
         broken = [link for link in suspects if link.ends in confirmed or _follows(link, confirmed)]
         demoted = self._choose_demoted(image, broken, suspects)
         self._demoted |= demoted
@@ -134,12 +133,13 @@ def _is_confirmed(link: ReportedLink, live: Mapping[NodeId, Liveness]) -> bool:
     return link.is_broken and silent_ms >= max(source.timeout_ms, target.timeout_ms)
 
 
-def _follows(link: ReportedLink, confirmed: Collection[tuple[NodeId, NodeId]]) -> bool:
-    """True if the link is late, and the opposite direction is broken.
+def _follows(link: ReportedLink, confirmed: Mapping[tuple[NodeId, NodeId], ReportedLink]) -> bool:
+    """True if the opposite direction is broken, and this one has been silent half as long.
 
     Both have probably failed together. A new leader must not count on this one.
     """
-    return link.silent_ms >= LATE_MS and (link.target, link.source) in confirmed
+    opposite = confirmed.get((link.target, link.source))
+    return opposite is not None and 2 * link.silent_ms >= opposite.silent_ms
 
 
 def decide_avoid_links(

@@ -64,10 +64,14 @@ def resigned_follower_remembered() -> Any:
             for record in records
         ]
 
+    def keep_waiting(state: LeaderState, followers: Any) -> None:
+        for progress in state.followers.values():
+            progress.expected_until_ms = 2**62
+
     # The new leader epoch protects leaders of earlier releases, which forget nothing by themselves.
     stack = contextlib.ExitStack()
     stack.enter_context(around(brokers, "changes_of_resignation", wrong))
-    stack.enter_context(mock.patch.object(LeaderState, "forget_progress", lambda *_: None))
+    stack.enter_context(mock.patch.object(LeaderState, "forget_progress", keep_waiting))
     return stack
 
 
