@@ -306,7 +306,7 @@ def show(outcome: Outcome, options: Options, *, report: Path | None, as_json: bo
     if outcome.from_followers is not None:
         print_text(f"{outcome.from_followers:,} records were read from followers")
     if len(outcome.timeline.resumptions) == 1:
-        for line in describe_round(outcome.timeline):
+        for line in describe_round(outcome.timeline, outcome.timeline.resumptions[0]):
             print_text(line)
     elif outcome.timeline.resumptions:
         print_table(

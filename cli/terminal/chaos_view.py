@@ -2,35 +2,46 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 import sys
 import time
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from raftlog.chaos.faults import named
+from raftlog.chaos.lanes import Lanes, Span
+from raftlog.chaos.summary import describe_fault, describe_latency, describe_pause
 from raftlog.chaos.timeline import Band, Event, Timeline
-from raftlog.text.display import counted
+from raftlog.text.display import counted, printable
 
 from .output import LiveDisplay, print_json
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
     from rich.console import RenderableType
     from rich.text import Text
 
 REFRESH_S: Final = 0.5
 LINE_PAUSE_S: Final = 5.0
-EVENTS_SHOWN: Final = 6
-WIDTH_MIN: Final = 40
+EVENTS_SHOWN_MIN: Final = 3
+EVENTS_SHOWN_MAX: Final = 14
+WIDTH_MIN: Final = 20
 LABEL_WIDTH: Final = 12
+VALUE_WIDTH: Final = 30
 BLOCKS: Final = " ▁▂▃▄▅▆▇█"
-STYLES: Final = {
-    "down": "on red",
-    "died": "on magenta",
-    "paused": "on yellow",
-    "cut": "on blue",
-    "slow": "on cyan",
-    "disk full": "on dark_orange",
+# The mark and the style of each kind of fault. Marks can be read without colours.
+MARKS: Final = {
+    "down": ("x", "on red"),
+    "died": ("X", "on magenta"),
+    "paused": ("p", "black on yellow"),
+    "cut": ("/", "on blue"),
+    "slow": ("~", "black on cyan"),
+    "disk full": ("f", "black on dark_orange"),
+    "disk failed": ("d", "black on dark_orange"),
 }
+OTHER_MARK: Final = ("*", "black on white")
+LEGEND: Final = "1 2 3 the node that leads   - none   = in all ISRs   ! out of sync"
 NODE_COLOURS: Final = ("cyan", "green", "yellow", "magenta", "blue")
 
 
@@ -51,7 +62,7 @@ class View:
         return None
 
     def event(self, event: Event) -> None:
-        print(f"{event.at_s:7.1f}  {event.text}", flush=True)
+        print(_event_line(event), flush=True)
 
     def draw(self) -> None:
         """Print the state if LINE_PAUSE_S has passed since it was last printed."""
@@ -76,15 +87,21 @@ class View:
 
 
 class JsonView(View):
-    """Prints the same as JSON lines."""
+    """Prints the same as JSON lines, without the events of the metadata log."""
 
     def event(self, event: Event) -> None:
+        if event.is_from_log:
+            return
         print_json({"event": "event", "at_s": round(event.at_s, 3), "text": event.text})
         sys.stdout.flush()
 
     def state(self, now: dict[str, Any]) -> None:
         print_json({"event": "state", **now})
         sys.stdout.flush()
+
+
+def _event_line(event: Event) -> str:
+    return f"{event.at_s:7.1f}  {'log: ' if event.is_from_log else ''}{printable(event.text)}"
 
 
 def state(timeline: Timeline) -> dict[str, Any]:
@@ -100,7 +117,7 @@ def state(timeline: Timeline) -> dict[str, Any]:
 
 
 class LiveView(View):
-    """Draws the last minutes: faults, acknowledged writes per second, leaders and ISRs."""
+    """Draws the last minutes: faults, the controller, leaders, ISRs, writes and events."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -110,100 +127,131 @@ class LiveView(View):
         self._display.close()
 
     def event(self, event: Event) -> None:
-        self._display.draw(force=True)
+        self._display.draw(force=not event.is_from_log)
 
     def draw(self) -> None:
         self._display.draw()
 
     def _render(self) -> RenderableType:
         from rich.console import Group
-        from rich.text import Text
 
-        width = max(WIDTH_MIN, shutil.get_terminal_size().columns - LABEL_WIDTH - 10)
-        timeline = self.timeline
-        now_s = int(timeline.now_s())
-        first = max(0, now_s - width)
-        lanes = {
-            lane: [band for band in timeline.bands if band.lane == lane]
-            for lane in sorted({band.lane for band in timeline.bands})
-        }
-        rows: list[RenderableType] = [Text(f"seconds {first} to {now_s}", "dim")]
-        rows += [_labelled(lane, band_row(bands, first, now_s)) for lane, bands in lanes.items()]
-        rates = timeline.rates()
-        shown = rates[first:]
-        rows.append(
-            _labelled("writes/s", Text(sparkline(shown), "green")).append(
-                f" {rates[-1] if rates else 0}", "bold"
-            )
-        )
-        rows += [
-            _labelled(f"partition {i}", row)
-            for i, row in enumerate(leader_rows(timeline, first, now_s))
-        ]
-        rows += [
-            Text(f"{event.at_s:7.1f}  {event.text}", "dim")
-            for event in timeline.events[-EVENTS_SHOWN:]
-        ]
-        return Group(*rows)
+        size = shutil.get_terminal_size()
+        return Group(*screen(self.timeline, columns=size.columns, lines=size.lines))
 
 
-def _labelled(label: str, row: Text) -> Text:
+def screen(timeline: Timeline, *, columns: int, lines: int) -> list[Text]:
+    """Return the rows of the live view. The newest events fill the rest of the terminal."""
     from rich.text import Text
 
-    return Text(label.ljust(LABEL_WIDTH)).append_text(row)
+    now_s = int(timeline.now_s())
+    width = max(WIDTH_MIN, columns - LABEL_WIDTH - VALUE_WIDTH)
+    seconds = range(max(0, now_s - width), now_s)
+    lanes = Lanes(timeline, start_s=seconds.start, end_s=timeline.now_s())
+    kinds = sorted({band.kind for bands in lanes.faults().values() for band in bands})
+    marks = "".join(f"   {MARKS.get(kind, OTHER_MARK)[0]} {kind}" for kind in kinds)
+    heading = f"seconds {seconds.start} to {now_s}, one in each column; log: the metadata log"
+    rows = [
+        Text(heading, "dim"),
+        *_lane_rows(lanes, seconds),
+        *_write_rows(timeline, seconds),
+        Text(LEGEND + marks, "dim"),
+        *(Text(line, "bold") for line in _last_fault(timeline)),
+    ]
+
+    used = sum(math.ceil(len(row) / columns) for row in rows)
+    count = min(EVENTS_SHOWN_MAX, max(EVENTS_SHOWN_MIN, lines - used - 1))
+    for event in timeline.all_events(since_s=seconds.start)[-count:]:
+        style = "" if event.is_from_log else "yellow"
+        rows.append(Text(_event_line(event), style, no_wrap=True, overflow="ellipsis"))
+    return rows
 
 
-def band_row(bands: list[Band], first_s: int, end_s: int) -> Text:
-    """Return a row with one cell for each second, in the colour of the fault at that time."""
+def _lane_rows(lanes: Lanes, seconds: range) -> Iterator[Text]:
+    for name, bands in lanes.faults().items():
+        yield _labelled(name, _band_row(bands, seconds))
+    controller = lanes.controller()
+    yield _labelled("controller", _role_row(controller, seconds), controller[-1].text)
+    for number, spans in enumerate(lanes.leaders()):
+        yield _labelled(f"partition {number}", _role_row(spans, seconds), spans[-1].text)
+    for node_id, spans in lanes.replicas().items():
+        yield _labelled(f"ISRs node {node_id}", _sync_row(spans, seconds), spans[-1].text)
+
+
+def _write_rows(timeline: Timeline, seconds: range) -> Iterator[Text]:
+    from rich.text import Text
+
+    rates = timeline.rates()[seconds.start : seconds.stop]
+    yield _labelled("writes/s", Text(sparkline(rates), "green"), str(rates[-1] if rates else 0))
+    slowest = [max(timeline.latencies_between(at_s, at_s + 1), default=0.0) for at_s in seconds]
+    value = f"up to {describe_latency(max(slowest))}" if any(slowest) else ""
+    yield _labelled("latency", Text(sparkline(slowest), "red"), value)
+
+
+def _last_fault(timeline: Timeline) -> Iterator[str]:
+    """Yield the lines about the last fault, and about its pause once the round has ended."""
+    if not timeline.faults:
+        return
+    fault = timeline.faults[-1]
+    yield from describe_fault(timeline, fault)
+    if timeline.resumptions and fault in timeline.resumptions[-1].faults:
+        yield describe_pause(timeline.resumptions[-1])
+
+
+def _labelled(label: str, row: Text, value: str = "") -> Text:
+    from rich.text import Text
+
+    text = Text(label.ljust(LABEL_WIDTH), no_wrap=True, overflow="ellipsis")
+    return text.append_text(row).append(f" {value}")
+
+
+def _band_row(bands: Sequence[Band], seconds: range) -> Text:
+    """Return a row with the mark of the fault in each second."""
     from rich.text import Text
 
     row = Text()
-    for second in range(first_s, end_s):
-        held = [
-            band
-            for band in bands
-            if band.start_s < second + 1 and (band.end_s is None or band.end_s > second)
-        ]
-        row.append(" ", STYLES.get(held[-1].kind, "on white") if held else "")
+    for second in seconds:
+        held = [band for band in bands if band.overlaps(second, second + 1)]
+        row.append(*(MARKS.get(held[-1].kind, OTHER_MARK) if held else (" ", "")))
     return row
 
 
-def sparkline(values: list[int]) -> str:
+def sparkline(values: Sequence[float]) -> str:
     """Return a bar chart with one character for each value."""
     top = max(values, default=0) or 1
     return "".join(
-        BLOCKS[0 if value == 0 else 1 + value * (len(BLOCKS) - 2) // top] for value in values
+        BLOCKS[0 if value == 0 else 1 + int(value / top * (len(BLOCKS) - 2))] for value in values
     )
 
 
-def leader_rows(timeline: Timeline, first_s: int, end_s: int) -> list[Text]:
-    """Return one row for each partition, with the id of its leader in each second.
+def _spans_by_second(spans: Sequence[Span], seconds: range) -> Iterator[list[Span]]:
+    for second in seconds:
+        yield [span for span in spans if span.start_s < second + 1 and span.end_s > second]
 
-    The id is in reverse colours while a replica is not in sync.
-    """
+
+def _role_row(spans: Sequence[Span], seconds: range) -> Text:
+    """Return a row with the node that has the role in each second. A short gap is shown, too."""
     from rich.text import Text
 
-    samples = timeline.samples
-    count = max((len(sample.view.partitions) for sample in samples), default=0)
-    rows = [Text() for _ in range(count)]
-    place = -1
-    for second in range(first_s, end_s):
-        while place + 1 < len(samples) and samples[place + 1].at_s < second + 1:
-            place += 1
-        partitions = samples[place].view.partitions if place >= 0 else ()
-        for number, row in enumerate(rows):
-            if number >= len(partitions):
-                row.append(" ")
-                continue
-            partition = partitions[number]
-            colour = (
-                NODE_COLOURS[(partition.leader - 1) % len(NODE_COLOURS)]
-                if partition.leader >= 0
-                else "red"
-            )
-            whole = len(partition.isr) == partition.replicas
-            row.append(
-                str(partition.leader) if partition.leader >= 0 else "-",
-                colour if whole else f"reverse {colour}",
-            )
-    return rows
+    row = Text()
+    for held in _spans_by_second(spans, seconds):
+        node_ids = [span.node_id for span in held if span.node_id is not None]
+        if not held:
+            row.append(" ")
+        elif len(node_ids) < len(held):
+            row.append("-", "bold red")
+        else:
+            colour = NODE_COLOURS[(node_ids[-1] - 1) % len(NODE_COLOURS)]
+            row.append(str(node_ids[-1])[-1], colour)
+    return row
+
+
+def _sync_row(spans: Sequence[Span], seconds: range) -> Text:
+    from rich.text import Text
+
+    row = Text()
+    for held in _spans_by_second(spans, seconds):
+        if all(span.is_in_sync for span in held):
+            row.append("=" if held else " ", "dim")
+        else:
+            row.append("!", "black on dark_orange")
+    return row

@@ -14,6 +14,7 @@ The cluster and its faults:
     links.py            network faults by TCP proxies
     namespaces.py       network faults by network namespaces
     watch.py            polls the leaders and ISRs
+    event_watch.py      follows the events of the metadata log
 The clients:
     fleet.py            starts and stops the client processes
     client_process.py   the entry point of each client process
@@ -24,7 +25,10 @@ The results:
     history.py          records the operations of the clients
     history_file.py     reads a history file and checks it
     checking/           finds anomalies in a history
-    timeline.py         records faults, write rates, leaders and ISRs
-    summary.py          a round in words: what was killed, and which nodes took over
+    timeline.py         records faults, writes, leaders, ISRs and events
+    replay.py           turns the events of the metadata log into leaders and ISRs
+    lanes.py            divides the timeline into the spans that are drawn
+    summary.py          a round in words: what failed, and which nodes took over
+    picture.py          the timeline in SVG
     report.py           the report in HTML
 """

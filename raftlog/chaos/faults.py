@@ -16,7 +16,7 @@ from .corruption import committed_segments, corrupt
 from .links import BROKER_PORT, CONTROLLER, KINDS, REPLICATION, Slowness
 from .moves import Moves
 from .namespaces import CLIENTS, CLIENTS_NODE, Namespaces
-from .timeline import Kill, Timeline
+from .timeline import Band, Fault, Timeline, node_lane
 from .watch import TopicView, TopicWatch
 
 IN_SYNC_TIMEOUT_S: Final = 60.0
@@ -84,7 +84,7 @@ class Faults:
         """
         unexpected = []
         for node_id in sorted(self.cluster.down):
-            lane = f"node {node_id}"
+            lane = node_lane(node_id)
             open_kinds = {
                 band.kind
                 for band in self.timeline.bands
@@ -95,7 +95,8 @@ class Faults:
             node = self.cluster.nodes[node_id]
             code = node.process.returncode if node.process is not None else None
             self.timeline.finish(lane=lane)
-            self.timeline.begin(lane, "died", "ended unexpectedly")
+            band = self.timeline.begin(lane, "died", "ended unexpectedly")
+            self._record_fault(f"node {node_id} ended unexpectedly", band)
             text = f"node {node_id} ended unexpectedly with status {code}: {node.last_log_line()}"
             if "disk full" in open_kinds:
                 self._log(text)
@@ -175,44 +176,58 @@ class Faults:
 
     def do_kill(self, nodes: str | int) -> None:
         chosen = self.choose(nodes)
-        self._kill(chosen, "killed", f"killed {named(chosen)} ({nodes})")
+        self._kill(chosen, "killed")
+        self._log(f"killed {named(chosen)} ({nodes})")
 
-    def _kill(self, chosen: Sequence[int], label: str, text: str) -> None:
-        before = self.watch.newest()
+    def _kill(self, chosen: Sequence[int], label: str) -> None:
+        start_s = self.timeline.now_s()
         self.cluster.kill(chosen)
-        self._record_down(chosen, label, text)
-        self.timeline.kills.append(Kill(tuple(chosen), before, outage=self.timeline.bands[-1]))
+        self._record_down(chosen, f"killed {named(chosen)}", label=label, start_s=start_s)
 
     def do_stop(self, nodes: str | int) -> None:
         chosen = self.choose(nodes)
-        self.cluster.stop(chosen)
-        self._record_down(chosen, "stopped", f"stopped {named(chosen)} ({nodes})")
+        self._stop(chosen, "stopped")
+        self._log(f"stopped {named(chosen)} ({nodes})")
 
-    def _record_down(self, chosen: Sequence[int], label: str, text: str) -> None:
+    def _stop(self, chosen: Sequence[int], label: str) -> None:
+        start_s = self.timeline.now_s()  # A node hands over its partitions before it ends.
+        self.cluster.stop(chosen)
+        self._record_down(chosen, f"stopped {named(chosen)}", label=label, start_s=start_s)
+
+    def _record_down(self, chosen: Sequence[int], text: str, *, label: str, start_s: float) -> None:
         for node_id in chosen:
-            self.timeline.finish(lane=f"node {node_id}")
-            self.timeline.begin(f"node {node_id}", "down", label)
+            self.timeline.finish(lane=node_lane(node_id))
+            band = self.timeline.begin(node_lane(node_id), "down", label, start_s=start_s)
+        self._record_fault(text, band, silenced=chosen)
+
+    def _record_fault(self, text: str, band: Band, *, silenced: Sequence[int] = ()) -> None:
+        self.timeline.faults.append(Fault(text, band, tuple(silenced)))
+
+    def _record_lasting_fault(self, lane: str, kind: str, text: str) -> None:
+        """Record a fault with which all nodes keep running."""
+        self._record_fault(text, self.timeline.begin(lane, kind, text))
         self._log(text)
 
     def do_start(self) -> None:
         if down := sorted(self.cluster.down):
             self.cluster.start(down)
             for node_id in down:
-                self.timeline.finish(lane=f"node {node_id}")
+                self.timeline.finish(lane=node_lane(node_id))
             self._log(f"started {named(down)}")
 
     def do_pause(self, nodes: str | int) -> None:
         chosen = self.choose(nodes)
         self.cluster.pause(chosen)
         for node_id in chosen:
-            self.timeline.begin(f"node {node_id}", "paused", "paused")
+            band = self.timeline.begin(node_lane(node_id), "paused", "paused")
+        self._record_fault(f"paused {named(chosen)}", band, silenced=chosen)
         self._log(f"paused {named(chosen)} ({nodes})")
 
     def do_resume(self) -> None:
         if paused := sorted(self.cluster.paused):
             self.cluster.resume(paused)
             for node_id in paused:
-                self.timeline.finish(lane=f"node {node_id}", kind="paused")
+                self.timeline.finish(lane=node_lane(node_id), kind="paused")
             self._log(f"resumed {named(paused)}")
 
     def do_rolling_restart(self) -> None:
@@ -222,8 +237,8 @@ class Faults:
 
     def _restart(self, node_id: int) -> None:
         self.do_wait()
-        self.cluster.stop([node_id])
-        self._record_down([node_id], "restarted", f"stopped node {node_id}")
+        self._stop([node_id], "restarted")
+        self._log(f"stopped node {node_id}")
         self._sleep(0.5)
         self.do_start()
 
@@ -257,7 +272,8 @@ class Faults:
     def do_replace(self, nodes: str | int) -> None:
         """Put new nodes without data in the place of killed ones."""
         chosen = self.choose(nodes)
-        self._kill(chosen, "replaced", f"killed {named(chosen)} ({nodes}) and deleted its data")
+        self._kill(chosen, "replaced")
+        self._log(f"killed {named(chosen)} ({nodes}) and deleted its data")
         for node_id in chosen:
             self.cluster.renew(node_id)
         self._sleep(REPLACED_AFTER_S)
@@ -271,18 +287,14 @@ class Faults:
         """
         for node_id in self.choose(nodes):
             self.cluster.lose_second_disk(node_id)
-            self.timeline.begin(
-                f"node {node_id}", "disk failed", "one of two log directories is gone"
-            )
-            self._log(f"removed the second log directory of node {node_id}")
+            text = f"removed the second log directory of node {node_id}"
+            self._record_lasting_fault(node_lane(node_id), "disk failed", text)
 
     def do_repair_disks(self) -> None:
         """Put the log directories back, and restart their nodes."""
         for node_id in self.cluster.bring_disks_back():
-            self.cluster.stop([node_id])
-            self._record_down(
-                [node_id], "restarted", f"put the second log directory of node {node_id} back"
-            )
+            self._stop([node_id], "restarted")
+            self._log(f"put the second log directory of node {node_id} back")
             self.do_start()
 
     def do_grow(self) -> None:
@@ -299,11 +311,11 @@ class Faults:
         for node_id in self.cluster.spare:
             self._command("cluster", "decommission", str(node_id), "--only-empty")
             self.watch.members.discard(node_id)
-            self.cluster.stop([node_id])
-            self._record_down([node_id], "removed", f"stopped node {node_id}")
+            self._stop([node_id], "removed")
+            self._log(f"stopped node {node_id}")
             self._command("cluster", "decommission", str(node_id))
             self.cluster.remove(node_id)
-            self.timeline.finish(lane=f"node {node_id}")
+            self.timeline.finish(lane=node_lane(node_id))
 
     def _command(self, *arguments: str) -> str:
         """Run a command of raftlog on the cluster, and return its last line. Raises ClientError."""
@@ -409,8 +421,7 @@ class Faults:
         )
 
     def _record_network_fault(self, kind: str, text: str) -> None:
-        self.timeline.begin(NETWORK_LANE, kind, text)
-        self._log(text)
+        self._record_lasting_fault(NETWORK_LANE, kind, text)
 
     def _clients_node(self) -> int:
         """Return the node id that stands for all clients. Raises ClientError without namespaces."""
@@ -427,8 +438,8 @@ class Faults:
     def do_fill_disk(self, nodes: str | int, spare_bytes: int = 0) -> None:
         for node_id in self.choose(nodes):
             limit = self.cluster.fill_disk(node_id, spare_bytes=spare_bytes)
-            self.timeline.begin(f"node {node_id}", "disk full", f"files limited to {limit} bytes")
-            self._log(f"limited the files of node {node_id} to {limit} bytes")
+            text = f"limited the files of node {node_id} to {limit} bytes"
+            self._record_lasting_fault(node_lane(node_id), "disk full", text)
 
     def do_damage(self, nodes: str | int) -> None:
         for node_id in self.choose(nodes):
@@ -465,7 +476,8 @@ class Faults:
     def do_reassign(self, throttle_bytes_per_s: int | None = None) -> None:
         targets = self._moves.begin(throttle_bytes_per_s=throttle_bytes_per_s)
         self.timeline.finish(lane=MOVES_LANE)
-        self.timeline.begin(MOVES_LANE, "reassign", "partitions move")
+        band = self.timeline.begin(MOVES_LANE, "reassign", "partitions move")
+        self._record_fault("moved all partitions", band)
         limit = (
             "" if throttle_bytes_per_s is None else f", limited to {throttle_bytes_per_s} bytes/s"
         )

@@ -20,6 +20,7 @@ from raftlog.system.terminal import append_whole, open_appending
 # The operations and values of process N start at N times this number.
 IDS_PER_PROCESS: Final = 10**9
 READ_BYTES_MAX: Final = 1 << 20
+LATENCY_SLOTS_PER_S: Final = 10
 
 
 class Recorder:
@@ -184,6 +185,8 @@ class HistoryReader:
         self.rack_reads = RackReads()
         # Acknowledged writes in each second of the monotonic clock.
         self.per_second: dict[int, int] = defaultdict(int)
+        # The latencies of the writes with acks=all, by the slot of that clock in which they began.
+        self.latencies_s: dict[int, list[float]] = defaultdict(list)
         # By partition: start and end (ns) of each write with acks=all.
         self._acks_all_writes: dict[str, list[tuple[int, int]]] = defaultdict(list)
 
@@ -205,6 +208,8 @@ class HistoryReader:
                     partition, began_ns, is_acks_all = send
                     if is_acks_all:
                         self._acks_all_writes[partition].append((began_ns, event["time_ns"]))
+                        slot = began_ns * LATENCY_SLOTS_PER_S // 10**9
+                        self.latencies_s[slot].append((event["time_ns"] - began_ns) / 10**9)
                 elif kind == "info":
                     self.unsure += 1
             elif "rack" in event:
@@ -225,15 +230,20 @@ class HistoryReader:
 
     def longest_silence_s(self, partitions: Sequence[str], *, since_ns: int) -> float:
         """The longest time in which a partition acknowledged no write with acks=all."""
+        return _length_s(self.longest_silence_ns(partitions, since_ns=since_ns))
+
+    def longest_silence_ns(self, partitions: Sequence[str], *, since_ns: int) -> tuple[int, int]:
+        """Return the start and the end of that time."""
         end_ns = time.monotonic_ns()
-        return max(
-            _longest_gap_s(
+        gaps = (
+            _longest_gap_ns(
                 (ended for _, ended in self._acks_all_writes[partition]),
                 since_ns=since_ns,
                 end_ns=end_ns,
             )
             for partition in partitions
         )
+        return max(gaps, key=_length_s)
 
     def _events(self) -> Iterator[dict[str, Any]]:
         try:
@@ -249,9 +259,18 @@ class HistoryReader:
 
 
 def _longest_gap_s(times_ns: Iterable[int], *, since_ns: int, end_ns: int) -> float:
+    return _length_s(_longest_gap_ns(times_ns, since_ns=since_ns, end_ns=end_ns))
+
+
+def _longest_gap_ns(times_ns: Iterable[int], *, since_ns: int, end_ns: int) -> tuple[int, int]:
     times = [
         since_ns,
         *sorted(time_ns for time_ns in times_ns if since_ns <= time_ns <= end_ns),
         end_ns,
     ]
-    return max(after - before for before, after in pairwise(times)) / 10**9
+    return max(pairwise(times), key=_length_s)
+
+
+def _length_s(gap_ns: tuple[int, int]) -> float:
+    start_ns, end_ns = gap_ns
+    return (end_ns - start_ns) / 10**9

@@ -31,12 +31,14 @@ from raftlog.client.session import Session, parse_servers
 
 from .client_base import copy_topic
 from .cluster import ChaosCluster, rack_of
+from .event_watch import EventWatch
 from .faults import Faults, named
 from .fleet import AIOKAFKA, LIBRDKAFKA, Fleet
 from .history import ClientPauses, HistoryReader
 from .history_file import check_history
 from .moves import Moves
 from .options import Options
+from .replay import Replay
 from .scenario import Scenario
 from .timeline import NS_PER_S, Event, Resumption, Timeline
 from .watch import TopicWatch
@@ -90,7 +92,8 @@ class ChaosRun:
     ) -> None:
         """Prepare the directory of the run. Raises ClientError if the history is not empty.
 
-        `on_event` gets each fault and problem at once.
+        `on_event` gets each fault and problem at once. During the rounds, it also gets the events
+        of the metadata log, a moment after they have happened.
 
         `on_tick` is called many times a second, and may read `timeline`.
         """
@@ -114,6 +117,8 @@ class ChaosRun:
         self.fleet: Fleet | None = None
         self.watch: TopicWatch | None = None
         self.faults: Faults | None = None
+        self._event_watch: EventWatch | None = None
+        self._replay = Replay(self.topic)
 
     def run(self) -> Outcome:
         """Carry out the run, and stop all of its processes.
@@ -122,11 +127,14 @@ class ChaosRun:
         """
         try:
             self._set_up()
+            self.timeline.rounds_start_s = self.timeline.now_s()
             self._rounds()
             return self._conclude()
         finally:
             if self.watch is not None:
                 self.watch.close()
+            if self._event_watch is not None:
+                self._event_watch.close()
             if self.fleet is not None:
                 self.fleet.kill()
             if self.cluster is not None:
@@ -141,6 +149,8 @@ class ChaosRun:
 
     def _set_up(self) -> None:
         servers = self._start_cluster()
+        self._event_watch = EventWatch(servers, only_new=self.cluster is None)
+        self._event_watch.start()
         self._create_topics(servers)
         self._start_clients(servers)
         if self.cluster is not None:
@@ -292,6 +302,9 @@ class ChaosRun:
         while True:
             self.reader.read_new()
             self.timeline.acknowledged = self.reader.per_second
+            self.timeline.latencies_s = self.reader.latencies_s
+            if self._event_watch is not None:
+                self._take_cluster_events(self._event_watch)
             if self.watch is not None:
                 self.timeline.sample(self.watch.newest())
             if self.faults is not None:
@@ -303,6 +316,17 @@ class ChaosRun:
             if left_s <= 0:
                 return
             time.sleep(min(left_s, TICK_S))
+
+    def _take_cluster_events(self, watch: EventWatch) -> None:
+        timeline = self.timeline
+        events = watch.take()
+        timeline.add_cluster_events(events, self._replay)
+        for event in timeline.told(events):
+            if timeline.rounds_start_s is not None and event.at_s >= timeline.rounds_start_s:
+                self._on_event(event)
+        if watch.refusal is not None and timeline.no_history is None:
+            timeline.no_history = watch.refusal
+            self.log(f"{watch.refusal}; leaders and ISRs are polled instead")
 
     def _add_problems(self, problems: list[str]) -> None:
         for problem in problems:
@@ -344,6 +368,7 @@ class ChaosRun:
         began_ns = time.monotonic_ns()
         assert self.watch is not None
         before = self.watch.newest()
+        earlier_faults = len(self.timeline.faults)
         # The times of the first fault and of the last repair, by the values of `Scenario.measure`.
         moments: dict[str, int] = {}
         for step in scenario.steps:
@@ -365,9 +390,23 @@ class ChaosRun:
         if self._pauses is not None or scenario.repair_pauses_s_max is not None:
             # The return of a replica to the ISR may still cause a pause.
             self.sleep(CALM_S + (scenario.repair_pauses_s_max or 0))
+        silence_ns = self.reader.longest_silence_ns(
+            self.partitions, since_ns=moments.get("fault", began_ns)
+        )
+        pause_start_s, pause_end_s = map(self._at_s, silence_ns)
         if scenario.measure == "fault" and took_s is not None:
-            took_s = self.reader.longest_silence_s(self.partitions, since_ns=measured_ns)
-        self._note_resumption(scenario, measured_ns, took_s, in_sync_s)
+            took_s = pause_end_s - pause_start_s
+        resumption = Resumption(
+            scenario.name,
+            self._at_s(measured_ns),
+            scenario.writes_resume_within_s,
+            took_s,
+            in_sync_s,
+            is_from_repair=scenario.measure == "cure",
+            faults=tuple(self.timeline.faults[earlier_faults:]),
+            pause_s=(pause_start_s, pause_end_s),
+        )
+        self._note_resumption(scenario, resumption)
         if self._pauses is not None:
             self._check_pause(
                 scenario.name, "of a client", measured_ns, scenario.writes_resume_within_s
@@ -439,18 +478,12 @@ class ChaosRun:
         }
         return sorted(following - self.reader.rack_reads.followers(since_ns=since_ns).keys())
 
-    def _note_resumption(
-        self, scenario: Scenario, measured_ns: int, took_s: float | None, in_sync_s: float | None
-    ) -> None:
-        at_s = measured_ns / NS_PER_S - self.timeline.began_s
-        resumption = Resumption(
-            scenario.name,
-            at_s,
-            scenario.writes_resume_within_s,
-            took_s,
-            in_sync_s,
-            is_from_repair=scenario.measure == "cure",
-        )
+    def _at_s(self, monotonic_ns: int) -> float:
+        return monotonic_ns / NS_PER_S - self.timeline.began_s
+
+    def _note_resumption(self, scenario: Scenario, resumption: Resumption) -> None:
+        at_s = resumption.at_s
+        took_s = resumption.took_s
         self.timeline.resumptions.append(resumption)
         what = (
             "longest time in which a partition accepted no write"
@@ -464,7 +497,7 @@ class ChaosRun:
                 f"{scenario.name} at {at_s:.0f} s: {what}: {taken}, "
                 f"limit {scenario.writes_resume_within_s:.0f} s"
             )
-        if in_sync_s is None:
+        if resumption.in_sync_s is None:
             self.problems.append(
                 f"{scenario.name} at {at_s:.0f} s: "
                 f"not all replicas were in sync {IN_SYNC_WITHIN_S:.0f} s after the repair"
@@ -498,6 +531,7 @@ class ChaosRun:
         """Stop the clients, read all partitions, and check the history."""
         assert self.fleet is not None
         self.sleep(CALM_S)
+        self.timeline.rounds_end_s = self.timeline.now_s()
         self.log("stopping the clients")
         self._add_problems(self.fleet.stop(self.sleep))
         self.log("reading all partitions from the beginning")

@@ -1,74 +1,114 @@
-"""Says in words which nodes a chaos run killed, which took over, and how long writes paused."""
+"""Says in words what failed in a chaos run, which nodes took over, and how long writes paused."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from raftlog.text.display import counted
 
 from .faults import named
-from .timeline import Kill, Resumption, Timeline
+from .timeline import Fault, Resumption, Timeline, sample_at
 from .watch import TopicView
 
 
-def describe_round(timeline: Timeline) -> Iterator[str]:
-    """Return the lines about a run that had one round."""
-    (resumption,) = timeline.resumptions
-    for kill in timeline.kills:
-        yield from _describe_kill(kill, _last_view_without(kill, timeline))
-    yield _describe_pause(resumption)
+class Account(NamedTuple):
+    """One fault in words."""
+
+    failed: str
+    takeover: str
 
 
-def _last_view_without(kill: Kill, timeline: Timeline) -> TopicView:
-    """Return the last view before the killed nodes were started. They may then lead again."""
-    end_s = kill.outage.end_s
-    for sample in reversed(timeline.samples):
-        if end_s is None or sample.at_s < end_s:
-            return sample.view
-    return TopicView()
+def describe_round(timeline: Timeline, resumption: Resumption) -> Iterator[str]:
+    """Return the lines about one round."""
+    for fault in resumption.faults:
+        yield from describe_fault(timeline, fault)
+    yield describe_pause(resumption)
 
 
-def _describe_kill(kill: Kill, after: TopicView) -> Iterator[str]:
+def describe_fault(timeline: Timeline, fault: Fault) -> Account:
+    outage = fault.outage
+    before = sample_at(timeline.states, outage.start_s).view
+    # After the repair, the former leaders may lead again.
+    end_s = math.inf if outage.end_s is None else outage.end_s
+    after = sample_at(timeline.states, end_s).view
+
+    failed = fault.text
+    if fault.silenced:
+        failed += f": {_roles(fault.silenced, before)}"
+    takeovers = [
+        *_controller_takeover(fault, before, after),
+        *_leader_takeover(fault, before, after),
+    ]
+    return Account(failed, "; ".join(takeovers) or _without_takeover(before, after))
+
+
+def _roles(node_ids: Sequence[int], view: TopicView) -> str:
     roles = []
-    takeovers = []
-    if kill.before.controller in kill.node_ids:
+    if view.controller in node_ids:
         roles.append("the active controller")
-        takeovers.append(_describe_takeover(kill, [after.controller], "as active controller"))
-
-    if led := sum(map(kill.before.leads, kill.node_ids)):
+    if led := sum(map(view.leads, node_ids)):
         roles.append(f"the leader of {counted(led, 'partition')}")
-        # A view has no partitions if no node has answered.
-        pairs = zip(kill.before.partitions, after.partitions, strict=False)
-        leaders = [new.leader for old, new in pairs if old.leader in kill.node_ids]
-        moved = len(_survivors(kill, leaders))
-        what = counted(moved, "partition") if moved else "a partition"
-        takeovers.append(_describe_takeover(kill, leaders, what))
-
-    yield f"killed {named(kill.node_ids)}: {' and '.join(roles) or 'only a follower'}"
-    if takeovers:
-        yield "; ".join(takeovers)
+    return " and ".join(roles) or "only a follower"
 
 
-def _survivors(kill: Kill, leaders: Sequence[int]) -> list[int]:
-    return [node_id for node_id in leaders if node_id >= 0 and node_id not in kill.node_ids]
+def _is_successor(fault: Fault, *, old: int, new: int) -> bool:
+    return new >= 0 and new != old and new not in fault.silenced
 
 
-def _describe_takeover(kill: Kill, leaders: Sequence[int], what: str) -> str:
-    if successors := sorted(set(_survivors(kill, leaders))):
-        return f"{named(successors)} took over {what}"
-    return f"no node was seen to take over {what}"
+def _controller_takeover(fault: Fault, before: TopicView, after: TopicView) -> Iterator[str]:
+    # Without a term, the controller of a view is only the broker that forwards requests.
+    is_known = after.quorum_epoch >= 0
+    if is_known and _is_successor(fault, old=before.controller, new=after.controller):
+        yield f"node {after.controller} took over as active controller"
+    elif before.controller in fault.silenced:
+        yield "no node was seen to take over as active controller"
 
 
-def _describe_pause(resumption: Resumption) -> str:
+def _leader_takeover(fault: Fault, before: TopicView, after: TopicView) -> Iterator[str]:
+    # A view has no partitions if no node has answered.
+    moves = [
+        (old.leader, new.leader)
+        for old, new in zip(before.partitions, after.partitions, strict=False)
+        if _is_successor(fault, old=old.leader, new=new.leader)
+        and (old.leader in fault.silenced or (not fault.silenced and old.leader >= 0))
+    ]
+    if moves:
+        successors = named(sorted({new for _, new in moves}))
+        origin = "" if fault.silenced else f" from {named(sorted({old for old, _ in moves}))}"
+        yield f"{successors} took over {counted(len(moves), 'partition')}{origin}"
+    elif any(map(before.leads, fault.silenced)):
+        yield "no node was seen to take over a partition"
+
+
+def _without_takeover(before: TopicView, after: TopicView) -> str:
+    left = {
+        node_id
+        for old, new in zip(before.partitions, after.partitions, strict=False)
+        for node_id in set(old.isr) - set(new.isr)
+    }
+    return "no node took over" + (f"; {named(sorted(left))} fell out of sync" if left else "")
+
+
+def describe_pause(resumption: Resumption) -> str:
     if resumption.took_s is None:
         writes = "writes did not resume"
-    elif resumption.is_from_repair:
-        writes = f"writes resumed {resumption.took_s:.1f} s after the repair"
-    else:
+    elif not resumption.is_from_repair:
         writes = f"writes paused for at most {resumption.took_s:.1f} s"
+    else:
+        writes = f"writes resumed {resumption.took_s:.1f} s after the repair"
+    writes += f" (limit {resumption.limit_s:g} s)"
+    if resumption.is_from_repair and resumption.took_s is not None and resumption.pause_s:
+        start_s, end_s = resumption.pause_s
+        writes += f", and had paused for {end_s - start_s:.1f} s"
 
     if resumption.in_sync_s is None:
         replicas = "some replicas did not catch up"
     else:
         replicas = f"all replicas were in sync {resumption.in_sync_s:.1f} s after the repair"
-    return f"{writes} (limit {resumption.limit_s:g} s); {replicas}"
+    return f"{writes}; {replicas}"
+
+
+def describe_latency(latency_s: float) -> str:
+    return f"{latency_s:.1f} s" if latency_s >= 1 else f"{latency_s * 1000:.0f} ms"

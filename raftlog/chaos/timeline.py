@@ -1,4 +1,4 @@
-"""The timeline of a chaos run: faults, acknowledged writes per second, leaders and ISRs.
+"""The timeline of a chaos run: faults, writes, leaders, ISRs and the events of the metadata log.
 
 The view and the report draw it.
 """
@@ -6,9 +6,17 @@ The view and the report draw it.
 from __future__ import annotations
 
 import time
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from itertools import groupby
 from typing import Final
 
+from raftlog.admin.event_text import lines_of
+from raftlog.protocol.history import ClusterEvent
+
+from .history import LATENCY_SLOTS_PER_S
+from .replay import Replay
 from .watch import TopicView
 
 NS_PER_S: Final = 10**9
@@ -24,11 +32,15 @@ class Band:
     start_s: float
     end_s: float | None = None
 
+    def overlaps(self, start_s: float, end_s: float) -> bool:
+        return self.start_s < end_s and (self.end_s is None or self.end_s > start_s)
+
 
 @dataclass(frozen=True, slots=True)
 class Event:
     at_s: float
     text: str
+    is_from_log: bool = False  # The metadata log tells it, and not the run.
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,12 +50,12 @@ class Sample:
 
 
 @dataclass(frozen=True, slots=True)
-class Kill:
-    """Nodes that were killed together."""
+class Fault:
+    """What one step did. `silenced` are the nodes that it has killed, stopped or paused."""
 
-    node_ids: tuple[int, ...]
-    before: TopicView
+    text: str
     outage: Band
+    silenced: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +71,9 @@ class Resumption:
     took_s: float | None
     in_sync_s: float | None = None
     is_from_repair: bool = False  # `took_s` counts from the last repair.
+    faults: tuple[Fault, ...] = ()
+    # The start and the end of the longest time in which a partition acknowledged no write.
+    pause_s: tuple[float, float] | None = None
 
     @property
     def in_time(self) -> bool:
@@ -69,14 +84,26 @@ class Resumption:
 class Timeline:
     """All data of the timeline. Times are in seconds since the start of the run."""
 
-    began_s: float = field(default_factory=time.monotonic)
+    # A whole second, because the writes are counted by the seconds of this clock.
+    began_s: float = field(default_factory=lambda: time.monotonic() // 1)
+    # The rounds leave out the start of the cluster, and the final reads.
+    rounds_start_s: float | None = None
+    rounds_end_s: float | None = None
     bands: list[Band] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
-    samples: list[Sample] = field(default_factory=list)
-    kills: list[Kill] = field(default_factory=list)
+    samples: list[Sample] = field(default_factory=list)  # From polling.
+    faults: list[Fault] = field(default_factory=list)
     resumptions: list[Resumption] = field(default_factory=list)
     # The acknowledged writes in each second of the monotonic clock.
     acknowledged: dict[int, int] = field(default_factory=dict)
+    latencies_s: dict[int, list[float]] = field(default_factory=dict)  # See `HistoryReader`.
+    cluster_events: list[ClusterEvent] = field(default_factory=list)
+    no_history: str | None = None  # Why the cluster's events are missing.
+    _replayed: list[Sample] = field(init=False, default_factory=list)
+    _wall_began_s: float = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._wall_began_s = time.time() - self.now_s()
 
     def now_s(self) -> float:
         return time.monotonic() - self.began_s
@@ -86,8 +113,10 @@ class Timeline:
         self.events.append(event)
         return event
 
-    def begin(self, lane: str, kind: str, label: str) -> None:
-        self.bands.append(Band(lane, kind, label, self.now_s()))
+    def begin(self, lane: str, kind: str, label: str, *, start_s: float | None = None) -> Band:
+        band = Band(lane, kind, label, self.now_s() if start_s is None else start_s)
+        self.bands.append(band)
+        return band
 
     def finish(self, *, lane: str | None = None, kind: str | None = None) -> None:
         """End the current faults, or only those of a lane or a kind."""
@@ -100,16 +129,70 @@ class Timeline:
         if not self.samples or _shown(self.samples[-1].view) != _shown(view):
             self.samples.append(Sample(self.now_s(), view))
 
+    def add_cluster_events(self, events: Sequence[ClusterEvent], replay: Replay) -> None:
+        """Add the next events of the metadata log. `replay` has seen all earlier ones."""
+        self.cluster_events += events
+        for time_ms, together in groupby(events, key=lambda event: event.time_ms):
+            for event in together:
+                replay.apply(event)
+            if not replay.is_complete:
+                self._replayed.clear()
+                continue
+            previous_s = self._replayed[-1].at_s if self._replayed else 0.0
+            self._replayed.append(Sample(max(previous_s, self._at_s(time_ms)), replay.view()))
+
+    @property
+    def is_replayed(self) -> bool:
+        """True if `states` come from the metadata log. Polling sees changes later, or never."""
+        return bool(self._replayed) and self.no_history is None
+
+    @property
+    def states(self) -> list[Sample]:
+        """The controller, the leaders and the ISRs after each change."""
+        return self._replayed if self.is_replayed else self.samples
+
+    def told(self, events: Iterable[ClusterEvent]) -> list[Event]:
+        """Return the sentences for events of the metadata log."""
+        return [Event(self._at_s(line.time_ms), line.text, True) for line in lines_of(events)]
+
+    def all_events(self, *, since_s: float = 0.0) -> list[Event]:
+        """Return the events of the run and of the metadata log, in the order of time."""
+        own = [event for event in self.events if event.at_s >= since_s]
+        logged = (event for event in self.cluster_events if self._at_s(event.time_ms) >= since_s)
+        return sorted(own + self.told(logged), key=lambda event: event.at_s)
+
+    def _at_s(self, time_ms: int) -> float:
+        # The clock of an existing cluster may differ from this machine's.
+        return max(0.0, time_ms / 1000 - self._wall_began_s)
+
     def rates(self) -> list[int]:
         """The acknowledged writes in each second of the run, without the current one."""
         first = int(self.began_s)
         return [self.acknowledged.get(first + second, 0) for second in range(int(self.now_s()))]
+
+    def latencies_between(self, start_s: float, end_s: float) -> list[float]:
+        """Return how many seconds each write with acks=all took that was sent in this time."""
+        first = round((self.began_s + start_s) * LATENCY_SLOTS_PER_S)
+        end = round((self.began_s + end_s) * LATENCY_SLOTS_PER_S)
+        return [latency for slot in range(first, end) for latency in self.latencies_s.get(slot, ())]
+
+
+def node_lane(node_id: int) -> str:
+    return f"node {node_id}"
+
+
+def sample_at(samples: Sequence[Sample], at_s: float) -> Sample:
+    """Return the sample that holds at this time. Before the first one, its view is empty."""
+    place = bisect_right(samples, at_s, key=lambda sample: sample.at_s)
+    return samples[place - 1] if place else Sample(0.0, TopicView())
 
 
 def _shown(view: TopicView) -> object:
     """Return the parts of a view that the timeline shows."""
     return (
         view.controller,
+        view.quorum_epoch,
         view.brokers,
+        view.nodes,
         [(partition.leader, partition.isr) for partition in view.partitions],
     )

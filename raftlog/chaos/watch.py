@@ -9,9 +9,10 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.client.errors import ClientError
@@ -32,6 +33,27 @@ class PartitionView:
     replicas: int
 
 
+class NodeReplicas(NamedTuple):
+    """How many replicas of all topics a node has."""
+
+    node_id: int
+    hosted: int
+    out_of_sync: int
+
+
+def count_replicas(
+    partitions: Iterable[tuple[Collection[int], Collection[int]]],
+) -> tuple[NodeReplicas, ...]:
+    """Count the replicas of each node, given the replicas and the ISR of each partition."""
+    hosted: Counter[int] = Counter()
+    out_of_sync: Counter[int] = Counter()
+    for replicas, isr in partitions:
+        for node_id in replicas:
+            hosted[node_id] += 1
+            out_of_sync[node_id] += node_id not in isr
+    return tuple(NodeReplicas(node, hosted[node], out_of_sync[node]) for node in sorted(hosted))
+
+
 @dataclass(frozen=True, slots=True)
 class TopicView:
     """The state of the topic, as one node answered at the monotonic time `seen_s`."""
@@ -43,6 +65,7 @@ class TopicView:
     partitions: tuple[PartitionView, ...] = ()
     other_in_sync: bool = True
     coordinators: tuple[int, ...] = ()  # The leaders of the partitions of __transaction_state.
+    nodes: tuple[NodeReplicas, ...] = ()
 
     @property
     def age_key(self) -> tuple[int, int, float]:
@@ -148,6 +171,10 @@ class TopicWatch:
             brokers=frozenset(broker.node_id for broker in metadata.brokers),
             partitions=tuple(map(_partition, partitions)),
             coordinators=coordinators,
+            nodes=count_replicas(
+                (partition.replica_nodes, partition.isr_nodes)
+                for partition in (*partitions, *others)
+            ),
             other_in_sync=all(
                 len(partition.isr_nodes) == len(partition.replica_nodes) for partition in others
             ),
