@@ -28,7 +28,7 @@ EVENTS_SHOWN_MIN: Final = 3
 EVENTS_SHOWN_MAX: Final = 14
 WIDTH_MIN: Final = 20
 LABEL_WIDTH: Final = 12
-VALUE_WIDTH: Final = 30
+VALUE_WIDTH: Final = 34
 BLOCKS: Final = " ▁▂▃▄▅▆▇█"
 # The mark and the style of each kind of fault. Marks can be read without colours.
 MARKS: Final = {
@@ -41,7 +41,7 @@ MARKS: Final = {
     "disk failed": ("d", "black on dark_orange"),
 }
 OTHER_MARK: Final = ("*", "black on white")
-LEGEND: Final = "1 2 3 the node that leads   - none   = in all ISRs   ! out of sync"
+LEGEND: Final = "legend: 1 2 3 the leading node   - none   = in sync   ! out of sync"
 NODE_COLOURS: Final = ("cyan", "green", "yellow", "magenta", "blue")
 
 
@@ -143,27 +143,34 @@ def screen(timeline: Timeline, *, columns: int, lines: int) -> list[Text]:
     """Return the rows of the live view. The newest events fill the rest of the terminal."""
     from rich.text import Text
 
-    now_s = int(timeline.now_s())
     width = max(WIDTH_MIN, columns - LABEL_WIDTH - VALUE_WIDTH)
-    seconds = range(max(0, now_s - width), now_s)
-    lanes = Lanes(timeline, start_s=seconds.start, end_s=timeline.now_s())
+    end_s = timeline.rounds_end_s or timeline.now_s()
+    first = max(int(timeline.rounds_start_s or 0), int(end_s) - width)
+    seconds = range(first, int(end_s))
+    rows = [] if timeline.rounds_start_s is None else _timeline_rows(timeline, seconds, end_s)
+
+    used = sum(1 if row.no_wrap else math.ceil(len(row) / columns) for row in rows)
+    count = min(EVENTS_SHOWN_MAX, max(EVENTS_SHOWN_MIN, lines - used - 1))
+    for event in timeline.all_events(since_s=first)[-count:]:
+        style = "" if event.is_from_log else "yellow"
+        rows.append(Text(_event_line(event), style, no_wrap=True, overflow="ellipsis"))
+    return rows
+
+
+def _timeline_rows(timeline: Timeline, seconds: range, end_s: float) -> list[Text]:
+    from rich.text import Text
+
+    lanes = Lanes(timeline, start_s=seconds.start, end_s=end_s)
     kinds = sorted({band.kind for bands in lanes.faults().values() for band in bands})
     marks = "".join(f"   {MARKS.get(kind, OTHER_MARK)[0]} {kind}" for kind in kinds)
-    heading = f"seconds {seconds.start} to {now_s}, one in each column; log: the metadata log"
-    rows = [
-        Text(heading, "dim"),
+    source = "polled: the cluster tells no history" if timeline.no_history else "log: metadata log"
+    return [
+        Text(f"seconds {seconds.start} to {seconds.stop}, one in each column; {source}", "dim"),
         *_lane_rows(lanes, seconds),
         *_write_rows(timeline, seconds),
         Text(LEGEND + marks, "dim"),
         *(Text(line, "bold") for line in _last_fault(timeline)),
     ]
-
-    used = sum(math.ceil(len(row) / columns) for row in rows)
-    count = min(EVENTS_SHOWN_MAX, max(EVENTS_SHOWN_MIN, lines - used - 1))
-    for event in timeline.all_events(since_s=seconds.start)[-count:]:
-        style = "" if event.is_from_log else "yellow"
-        rows.append(Text(_event_line(event), style, no_wrap=True, overflow="ellipsis"))
-    return rows
 
 
 def _lane_rows(lanes: Lanes, seconds: range) -> Iterator[Text]:
@@ -183,7 +190,7 @@ def _write_rows(timeline: Timeline, seconds: range) -> Iterator[Text]:
     rates = timeline.rates()[seconds.start : seconds.stop]
     yield _labelled("writes/s", Text(sparkline(rates), "green"), str(rates[-1] if rates else 0))
     slowest = [max(timeline.latencies_between(at_s, at_s + 1), default=0.0) for at_s in seconds]
-    value = f"up to {describe_latency(max(slowest))}" if any(slowest) else ""
+    value = f"slowest write: {describe_latency(max(slowest))}" if any(slowest) else ""
     yield _labelled("latency", Text(sparkline(slowest), "red"), value)
 
 

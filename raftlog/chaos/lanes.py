@@ -114,9 +114,9 @@ class Lanes:
         # Many partitions leave and join in many steps. One span has the worst of them.
         for is_in_sync, group in groupby(counts, key=lambda pair: not pair[1].out_of_sync):
             stretches, nodes = zip(*group, strict=True)
-            hosted = counted(max(node.hosted for node in nodes), "ISR")
+            hosted = counted(max(node.hosted for node in nodes), "partition")
             missing = max(node.out_of_sync for node in nodes)
-            text = f"in all {hosted}" if is_in_sync else f"out of sync, in {missing:,} of {hosted}"
+            text = f"in sync, {hosted}" if is_in_sync else f"out of sync, {missing:,} of {hosted}"
             yield Span(stretches[0].start_s, stretches[-1].end_s, node_id, text, is_in_sync)
 
 

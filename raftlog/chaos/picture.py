@@ -111,12 +111,13 @@ class _Canvas:
     def bar(
         self, start_s: float, end_s: float, *, fill: str, text: str, style: str = "plain"
     ) -> None:
-        """Draw a bar with its text, or with the part before a comma, if that fits."""
+        """Draw a bar with its text, or with the part before a comma, or only with the node's id."""
         title = f"{text} ({start_s:.1f} s to {end_s:.1f} s)"
         self.rectangle(start_s, end_s, y=1, height=LANE_HEIGHT - 2, fill=fill, title=title)
         x = self.x(start_s) + 4
         room = (self.x(end_s) - x) / CHARACTER_WIDTH
-        for shown in (text, text.partition(", ")[0]):
+        head, _, _ = text.partition(", ")
+        for shown in (text, head, head.removeprefix("node ")):
             if len(shown) <= room:
                 self.text(shown, x=x, y=14, style=style)
                 return

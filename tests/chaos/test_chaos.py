@@ -6,6 +6,7 @@ scripts/chaos-* run longer ones.
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -143,4 +144,10 @@ def test_nothing_is_lost_and_writes_resume(name: str, tmp_path: Path) -> None:
         if operation.f == "transaction" and operation.outcome == "ok"
     ]
     assert bool(copied) == (name == COPYING)
-    assert "<svg" in report.read_text(encoding="utf-8")
+    page = report.read_text(encoding="utf-8")
+    assert "<svg" in page
+    if name == SHORT:
+        # The events of real nodes reach the report, and the JSON lines stay without them.
+        assert len(set(re.findall(r"term (\d+): node \d is the active controller", page))) > 1
+        assert "is fenced" in page
+        assert "is fenced" not in str(lines)

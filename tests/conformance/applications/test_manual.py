@@ -40,6 +40,8 @@ CONSOLE_PORT = 8080
 # would repeat them.
 REPEATED = (
     "raftlog status",
+    "raftlog quorum status",
+    "raftlog cluster history",
     "raftlog topics list",
     "raftlog topics describe",
     "raftlog groups describe",
@@ -49,7 +51,12 @@ REPEATED = (
     "grep ",
 )
 # Times, and the places of the replicas.
-VARYING_NUMBERS = ("raftlog up", "raftlog topics describe")
+VARYING_NUMBERS = (
+    "raftlog up",
+    "raftlog topics describe",
+    "raftlog quorum status",
+    "raftlog cluster history",
+)
 # A killed node is still noticed at once.
 SETTINGS = [f"--set={name}={value}" for name, value in PATIENT.items()]
 
@@ -174,6 +181,44 @@ class Reader:
         self.type("raftlog down", check=False)
 
 
+class ReaderWithOneShell(Reader):
+    """Types all commands into the same shell, which keeps its variables and its jobs."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self._shell = subprocess.Popen(
+            ["bash", "-o", "pipefail"],
+            cwd=directory,
+            env=self.variables,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
+        # A node must be the job itself, and not the child of a function, so that `kill` ends it.
+        self.type(
+            'raftlog() { if [[ $1 == start ]]; then exec raftlog "$@"; fi; '
+            f'command raftlog --timeout {WAIT_S} "$@"; }}'
+        )
+
+    def type(self, command: str, *, check: bool = True) -> str:
+        assert self._shell.stdin is not None
+        assert self._shell.stdout is not None
+        print(f'{command}\necho "exit status $?"', file=self._shell.stdin, flush=True)
+        printed = ""
+        for line in self._shell.stdout:
+            if line.startswith("exit status "):
+                assert not check or line == "exit status 0\n", (command, printed)
+                return printed
+            printed += line
+        raise AssertionError(f"the shell has ended at {command}: {printed}")
+
+    def close(self) -> None:
+        os.killpg(self._shell.pid, signal.SIGKILL)
+        self._shell.communicate()
+
+
 def expect(command: str, shown: list[str], output: Callable[[], str], *, timeout_s: float) -> None:
     """Wait until the output has each line that the page shows, in any order.
 
@@ -225,6 +270,23 @@ def test_the_shop(reader: Reader) -> None:
     reader.variables["PAYMENTS_URL"] = f"http://127.0.0.1:{reader.ports[11]}"
     reader.variables["no_proxy"] = "127.0.0.1"
     reader.follow(text)
+
+
+@pytest.mark.long
+def test_the_quorum_by_hand_loses_its_leader(tmp_path: Path) -> None:
+    # The chaos run in the rest of the page has its own tests.
+    text, _, _ = read_page("break-and-watch").partition("## Run a fault")
+    with contextlib.closing(ReaderWithOneShell(tmp_path)) as reader:
+        text = text.replace("2502$n", f"$(({reader.ports[3]} + n))")
+        text = re.sub(r"2501(\d)", lambda port: str(FIRST_PORT + int(port[1])), text)
+        text = re.sub(r"2502(\d)", lambda port: str(FIRST_PORT + 3 + int(port[1])), text)
+        start, _, rest = text.partition("## Kill")
+        reader.follow(start)
+        # A person types more slowly than the brokers start.
+        eventually(
+            lambda: reader.type("raftlog cluster history").count("is unfenced") == 3, "all brokers"
+        )
+        reader.follow(rest)
 
 
 def test_the_page_of_admin(reader: Reader) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from raftlog_cli.main import run
-from raftlog_cli.terminal.chaos_view import leader_rows, sparkline
+from raftlog_cli.terminal.chaos_view import sparkline
 
 from raftlog.chaos import report, scenario
 from raftlog.chaos.checking import histories
@@ -409,7 +409,7 @@ class TestCluster:
 
 class TestPicture:
     def timeline(self) -> Timeline:
-        timeline = Timeline(began_s=0.0)
+        timeline = Timeline(began_s=0.0, rounds_end_s=6.0)
         timeline.bands.append(Band("node 1", "down", "killed <1>", 2.0, 5.0))
         timeline.acknowledged = {0: 10, 1: 0, 2: 20}
         timeline.sample(
@@ -437,12 +437,9 @@ class TestPicture:
     def test_an_unchanged_view_is_not_stored_again(self) -> None:
         assert len(self.timeline().samples) == 1
 
-    def test_rows_of_the_live_view(self) -> None:
+    def test_the_bar_chart_of_the_live_view(self) -> None:
         assert sparkline([0, 1, 10]) == " ▁█"
         assert sparkline([]) == ""
-        timeline = self.timeline()
-        timeline.samples = [type(timeline.samples[0])(1.0, timeline.samples[0].view)]
-        assert [row.plain for row in leader_rows(timeline, 0, 3)] == [" 11", " 22"]
 
     def test_the_report_is_one_self_contained_file(self, tmp_path: Path) -> None:
         send = histories.Operation(1, "send", "p<1>", 1, "ok", 2, {"partition": "t-0", "value": 4})
@@ -457,7 +454,7 @@ class TestPicture:
         assert "<svg" in page
         assert "lost_write" in page
         assert "too slow" in page
-        assert "never" in page
+        assert "Writes did not resume" in page
         assert "killed &lt;1&gt;" in page
         assert "<1>" not in page
         assert "http" not in page
