@@ -14,6 +14,7 @@ from .watch import TopicView
 
 # With these faults, a node does nothing, even while the metadata still names it as a leader.
 SILENT_KINDS: Final = frozenset({"down", "died", "paused"})
+QUIET_NODES_MAX: Final = 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,9 +62,17 @@ class Lanes:
         return [_joined(self._leader_spans(number)) for number in range(count)]
 
     def replicas(self) -> dict[int, list[Span]]:
-        """Return a lane for each node, which says whether it is in the ISRs of all topics."""
+        """Return a lane for each node, which says whether it is in the ISRs of all topics.
+
+        In a large cluster, only the nodes that were out of sync have one.
+        """
         node_ids = {node.node_id for stretch in self._stretches for node in stretch.view.nodes}
-        return {node_id: list(self._replica_spans(node_id)) for node_id in sorted(node_ids)}
+        lanes = {node_id: list(self._replica_spans(node_id)) for node_id in sorted(node_ids)}
+        return {
+            node_id: spans
+            for node_id, spans in lanes.items()
+            if len(lanes) <= QUIET_NODES_MAX or not all(span.is_in_sync for span in spans)
+        }
 
     def _divide(self, start_s: float, end_s: float) -> Iterator[_Stretch]:
         timeline = self._timeline

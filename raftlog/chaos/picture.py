@@ -41,6 +41,10 @@ PAUSE: Final = "#c0392b"
 RATE: Final = "#8cbf8f"
 SLOWEST: Final = "#e0a3a0"
 MEDIAN: Final = "#55606e"
+LEADERS_NOTE: Final = (
+    "of the topic that the clients write to; black: no leader is running; "
+    "orange line: the ISR lacks a replica"
+)
 
 
 def picture(timeline: Timeline) -> str:
@@ -58,7 +62,7 @@ def picture(timeline: Timeline) -> str:
     canvas.heading("Raft quorum", "black: no active controller is known")
     _draw_roles(canvas, "controller", lanes.controller())
 
-    canvas.heading("Leaders", "black: no leader is running; orange line: the ISR lacks a replica")
+    canvas.heading("Leaders", LEADERS_NOTE)
     for number, spans in enumerate(lanes.leaders()):
         _draw_roles(canvas, f"partition {number}", spans)
 
@@ -69,7 +73,9 @@ def picture(timeline: Timeline) -> str:
             canvas.bar(span.start_s, span.end_s, fill=fill, text=span.text)
         canvas.end_lane(f"node {node_id}")
 
-    canvas.heading("Writes", "latency with acks=all, by the time of sending: slowest and median")
+    canvas.heading(
+        "Writes", "latency with acks=all, by the time of sending: slowest (light) and median (dark)"
+    )
     _draw_pauses(canvas, timeline)
     _draw_latencies(canvas, timeline)
     _draw_rates(canvas, timeline.rates())
@@ -185,7 +191,7 @@ def _draw_roles(canvas: _Canvas, name: str, spans: Iterable[Span]) -> None:
 
 def _draw_pauses(canvas: _Canvas, timeline: Timeline) -> None:
     """Draw the longest pause of each round. Its length stands beside it, if there is room."""
-    pauses = [one.pause_s for one in timeline.resumptions if one.pause_s is not None]
+    pauses = [one.silence_s for one in timeline.resumptions if one.silence_s is not None]
     if not pauses:
         return
     limits = [*(canvas.x(start_s) for start_s, _ in pauses[1:]), WIDTH]

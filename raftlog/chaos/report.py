@@ -5,7 +5,7 @@ from __future__ import annotations
 import html
 import statistics
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 ANOMALIES_SHOWN_MAX: Final = 200
 FAULTS_SUMMARIZED_MAX: Final = 3
+SLOWER_THAN_PAUSE_S: Final = 0.5  # A larger difference is explained.
 STYLE: Final = """
 body{font:15px/1.45 system-ui,sans-serif;margin:1.2em auto;padding:0 20px;max-width:1100px;\
 color:#222;background:#fff}
@@ -97,21 +98,30 @@ def _summary(outcome: Outcome) -> Iterator[tuple[str, str]]:
 
     end_s = timeline.rounds_end_s or timeline.now_s()
     if latencies := timeline.latencies_between(timeline.rounds_start_s or 0.0, end_s):
-        median = describe_latency(statistics.median(latencies))
-        slowest = describe_latency(max(latencies))
-        yield "Latency", f"The median write took {median}, and the slowest of the run {slowest}."
+        yield "Latency", _latency_summary(latencies, rounds)
 
     verdict = outcome.verdict
     acknowledged = f"{counted(verdict.sends_acknowledged, 'write')} acknowledged"
     if verdict.is_clean:
-        yield "Records", f"{acknowledged}. The check found none lost, duplicated or reordered."
+        yield (
+            "Records",
+            f"{acknowledged}. The check found no anomaly, such as a lost write with acks=all.",
+        )
     else:
         yield "Records", f"{acknowledged}. The check found anomalies: {len(verdict.anomalies):,}."
 
 
+def _latency_summary(latencies_s: Sequence[float], rounds: Sequence[Resumption]) -> str:
+    slowest_s = max(latencies_s)
+    median = describe_latency(statistics.median(latencies_s))
+    text = f"The median write took {median}, and the slowest {describe_latency(slowest_s)}."
+    if rounds and slowest_s > max(one.paused_s for one in rounds) + SLOWER_THAN_PAUSE_S:
+        text += " That is longer than the pause, which ends when any producer succeeds."
+    return text
+
+
 def _badness(resumption: Resumption) -> tuple[bool, float]:
-    start_s, end_s = resumption.pause_s or (0.0, 0.0)
-    return not resumption.in_time, end_s - start_s
+    return not resumption.in_time, resumption.paused_s
 
 
 def _fault_summary(timeline: Timeline, resumption: Resumption) -> Iterator[tuple[str, str]]:

@@ -404,7 +404,7 @@ class ChaosRun:
             in_sync_s,
             is_from_repair=scenario.measure == "cure",
             faults=tuple(self.timeline.faults[earlier_faults:]),
-            pause_s=(pause_start_s, pause_end_s),
+            silence_s=(pause_start_s, pause_end_s),
         )
         self._note_resumption(scenario, resumption)
         if self._pauses is not None:

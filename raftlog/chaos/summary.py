@@ -99,9 +99,8 @@ def describe_pause(resumption: Resumption) -> str:
     else:
         writes = f"writes resumed {resumption.took_s:.1f} s after the repair"
     writes += f" (limit {resumption.limit_s:g} s)"
-    if resumption.is_from_repair and resumption.took_s is not None and resumption.pause_s:
-        start_s, end_s = resumption.pause_s
-        writes += f", and had paused for {end_s - start_s:.1f} s"
+    if resumption.is_from_repair and resumption.took_s is not None and resumption.paused_s:
+        writes += f", and had paused for {resumption.paused_s:.1f} s"
 
     if resumption.in_sync_s is None:
         replicas = "some replicas did not catch up"

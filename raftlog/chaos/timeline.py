@@ -73,7 +73,12 @@ class Resumption:
     is_from_repair: bool = False  # `took_s` counts from the last repair.
     faults: tuple[Fault, ...] = ()
     # The start and the end of the longest time in which a partition acknowledged no write.
-    pause_s: tuple[float, float] | None = None
+    silence_s: tuple[float, float] | None = None
+
+    @property
+    def paused_s(self) -> float:
+        start_s, end_s = self.silence_s or (0.0, 0.0)
+        return end_s - start_s
 
     @property
     def in_time(self) -> bool:

@@ -53,7 +53,7 @@ def timeline(monkeypatch: pytest.MonkeyPatch) -> Timeline:
     outage.end_s = 6.0
     timeline.faults.append(Fault("killed node 3", outage, (3,)))
     timeline.resumptions.append(
-        Resumption("kill", 3, 8, 0.8, 2, faults=tuple(timeline.faults), pause_s=(3.0, 3.8))
+        Resumption("kill", 3, 8, 0.8, 2, faults=tuple(timeline.faults), silence_s=(3.0, 3.8))
     )
     timeline.latencies_s = {25: [0.004, 0.006], 30: [0.75]}
     timeline.samples = [
@@ -99,7 +99,7 @@ def test_the_report_begins_with_the_fault_the_election_and_the_pause(timeline: T
             "Writes paused for at most 0.8 s (limit 8 s); "
             "all replicas were in sync 2.0 s after the repair."
         ),
-        "The median write took 6 ms, and the slowest of the run 750 ms.",
+        "The median write took 6 ms, and the slowest 750 ms.",
     ]
     assert {"controller", "node 1, term 2", "term 2: node 1 is the active controller"} <= set(texts)
 
@@ -113,7 +113,7 @@ def test_a_thousand_partitions_take_a_few_lines(timeline: Timeline) -> None:
 
 def test_of_many_rounds_the_report_begins_with_the_worst(timeline: Timeline) -> None:
     (first,) = timeline.resumptions
-    timeline.resumptions.append(replace(first, scenario="late", took_s=None, pause_s=(9, 9.1)))
+    timeline.resumptions.append(replace(first, scenario="late", took_s=None, silence_s=(9, 9.1)))
     assert "This is round 2 of 2, late. It missed its limit." in report_texts(timeline)
 
 

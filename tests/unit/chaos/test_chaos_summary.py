@@ -72,7 +72,7 @@ def test_no_takeover_is_claimed_without_evidence(after: TopicView) -> None:
 
 
 def test_the_time_since_a_repair_is_not_called_a_pause() -> None:
-    resumption = Resumption("s", 1, 8, 0.5, 2, is_from_repair=True, pause_s=(1, 7.5))
+    resumption = Resumption("s", 1, 8, 0.5, 2, is_from_repair=True, silence_s=(1, 7.5))
     kill, takeover, pause = described(killing(2, HEALTHY, resumption))
     assert kill == "killed node 2: only a follower"
     assert takeover == "no node took over"
