@@ -193,6 +193,8 @@ class Faults:
         start_s = self.timeline.now_s()  # A node hands over its partitions before it ends.
         self.cluster.stop(chosen)
         self._record_down(chosen, f"stopped {named(chosen)}", label=label, start_s=start_s)
+        for band in self.timeline.bands[-len(chosen) :]:
+            band.shutdown_s = self.timeline.now_s() - start_s
 
     def _record_down(self, chosen: Sequence[int], text: str, *, label: str, start_s: float) -> None:
         for node_id in chosen:

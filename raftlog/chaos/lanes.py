@@ -76,7 +76,11 @@ class Lanes:
 
     def _divide(self, start_s: float, end_s: float) -> Iterator[_Stretch]:
         timeline = self._timeline
-        silent = [band for band in self._bands if band.kind in SILENT_KINDS]
+        silent = [
+            replace(band, start_s=band.start_s + band.shutdown_s)
+            for band in self._bands
+            if band.kind in SILENT_KINDS
+        ]
         changes = {sample.at_s for sample in (*timeline.states, *timeline.samples)}
         changes |= {edge for band in silent for edge in (band.start_s, band.end_s or end_s)}
         inner = sorted(at_s for at_s in changes if start_s < at_s < end_s)

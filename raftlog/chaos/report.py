@@ -192,6 +192,8 @@ def _resumptions(timeline: Timeline) -> Iterator[str]:
     yield "<th class='n'>all in sync after s</th><th>what happened</th></tr>"
     for resumption in timeline.resumptions:
         took = "never" if resumption.took_s is None else f"{resumption.took_s:.2f}"
+        if resumption.is_from_repair and resumption.took_s is not None:
+            took += " after the repair"
         in_sync = "never" if resumption.in_sync_s is None else f"{resumption.in_sync_s:.1f}"
         yield (
             f"<tr><td>{html.escape(resumption.scenario)}</td>"

@@ -538,6 +538,7 @@ class ChaosRun:
         self._add_problems(
             [f"final reads are incomplete: {line}" for line in self.fleet.read_finally(self.sleep)]
         )
+        self.timeline.note_missing_events()
         self.log("checking the history")
         verdict = check_history(self.history)
         self.reader.read_new()

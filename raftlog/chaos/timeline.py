@@ -31,6 +31,7 @@ class Band:
     label: str
     start_s: float
     end_s: float | None = None
+    shutdown_s: float = 0.0  # A node that is stopped still works for this long.
 
     def overlaps(self, start_s: float, end_s: float) -> bool:
         return self.start_s < end_s and (self.end_s is None or self.end_s > start_s)
@@ -150,6 +151,12 @@ class Timeline:
     def is_replayed(self) -> bool:
         """True if `states` come from the metadata log. Polling sees changes later, or never."""
         return bool(self._replayed) and self.no_history is None
+
+    def note_missing_events(self) -> None:
+        """Note if the events lack an election that polling has seen during the rounds."""
+        polled = sample_at(self.samples, self.rounds_end_s or self.now_s()).view
+        if self.is_replayed and polled.has_failed_over_since(self._replayed[-1].view):
+            self.no_history = "no node has told the last events of the metadata log"
 
     @property
     def states(self) -> list[Sample]:

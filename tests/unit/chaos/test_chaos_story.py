@@ -132,6 +132,22 @@ def test_lanes_have_the_times_of_the_log_and_a_dead_node_leads_nothing(timeline:
     ]
 
 
+def test_a_node_leads_while_it_shuts_down(timeline: Timeline) -> None:
+    timeline.bands[0].shutdown_s = 1.0
+    assert shown(lanes_of(timeline).controller()) == [
+        (2, "node 3, term 1"),
+        (3.25, "node 1, term 2"),
+    ]
+
+
+def test_events_that_end_too_early_are_not_trusted(timeline: Timeline) -> None:
+    timeline.note_missing_events()
+    assert timeline.is_replayed
+    timeline.samples.append(Sample(9, TopicView(controller=2, quorum_epoch=3)))
+    timeline.note_missing_events()
+    assert shown(lanes_of(timeline).controller())[-1] == (9, "node 2, term 3")
+
+
 def test_a_lost_quorum_ends_the_lane_of_a_running_controller(timeline: Timeline) -> None:
     timeline.samples.append(Sample(7, TopicView(controller=2)))
     assert shown(lanes_of(timeline).controller())[-2:] == [(3.25, "node 1, term 2"), (7, "none")]
