@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from raftlog_cli.commands.chaos import show
+from raftlog_cli.commands.docs import read_page
 from raftlog_cli.terminal.chaos_view import View, state
 
 from raftlog.chaos.checking.histories import Verdict
@@ -15,7 +16,7 @@ from raftlog.chaos.run import Outcome
 from raftlog.chaos.summary import describe_round
 from raftlog.chaos.timeline import Band, Fault, Resumption, Sample, Timeline
 from raftlog.chaos.watch import PartitionView, TopicView
-from tests.manual_pages import blocks, split_readme, steps
+from tests.manual_pages import blocks, steps
 
 
 def view(controller: int, leaders: list[int]) -> TopicView:
@@ -42,20 +43,21 @@ def described(timeline: Timeline) -> list[str]:
     return list(describe_round(timeline, timeline.resumptions[0]))
 
 
-def test_a_failover_is_reported_as_in_the_readme(
+def test_a_failover_is_reported_as_in_the_guide(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    timeline = killing(3, view(1, [1, 2, 1]), Resumption("kill-controller", 1, 8, 0.6, 2.6))
+    timeline = killing(2, view(1, [1, 3, 1]), Resumption("kill-controller", 1, 8, 0.5, 4.0))
+    timeline.samples[0] = Sample(0, view(2, [1, 2, 2]))
     outcome = Outcome(Verdict((), 1, 1, 1), timeline, [], (), tmp_path, 0)
     report = tmp_path / "report.html"
     show(
         outcome,
-        make_options("kill-controller", seconds=0, seed=896646),
+        make_options("kill-controller", seconds=0, seed=404997),
         report=report,
         as_json=False,
     )
 
-    ((_, console),) = blocks(split_readme()[1])
+    ((_, console),) = blocks(read_page("break-and-watch", section="run-a-fault-under-load"))
     _, (*story, verdict) = steps(console)[-1]
     assert capsys.readouterr().out.splitlines()[3:] == [
         *story,
