@@ -32,7 +32,12 @@ from raftlog.admin.queries.transactions import (
 from raftlog.admin.quorum import QuorumDescription, QuorumReplica
 from raftlog.admin.quotas import Quota
 from raftlog.admin.tokens import Token
-from raftlog.admin.topics import PartitionDescription, TopicDescription, TopicSummary
+from raftlog.admin.topics import (
+    PartitionDescription,
+    ReplicaPosition,
+    TopicDescription,
+    TopicSummary,
+)
 from raftlog.admin.users import Credential, User
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
@@ -117,6 +122,7 @@ __all__ = [
     "RecordFile",
     "RecordIterator",
     "ReplicaLog",
+    "ReplicaPosition",
     "Retried",
     "Scrub",
     "SkippedCheck",

@@ -2,6 +2,7 @@
 
 output.py         tables, JSON, errors, questions and progress: start here
 signals.py        Ctrl-C and SIGTERM
+watching.py       the screens of --watch
 markdown.py       shows the pages of the manual
 damage_table.py   the table of damaged and repaired offsets
 chaos_view.py     the output during a chaos run

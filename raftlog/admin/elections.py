@@ -12,12 +12,12 @@ from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import ApiKey, Code
 from raftlog.ids import NO_NODE, TopicPartition
 from raftlog.protocol.election_preview import VERSION
-from raftlog.protocol.log_ends import DEBUGGING_REPLICA, LogEnd, most_complete
+from raftlog.protocol.log_ends import LogEnd, most_complete
 
 from .arguments import OnError, Partitions, choose, successes
 from .connected import Connected
-from .queries.offsets import LATEST
-from .queries.partitions import grouped, partitions_in, topics_with
+from .queries.partitions import grouped, partitions_in
+from .queries.positions import log_ends
 from .queries.scrubs import running_brokers, scrub_report
 from .queries.topics import PREFERRED, UNCLEAN, elect_leaders
 
@@ -123,7 +123,7 @@ class ElectionAdmin(Connected):
         ends: dict[TopicPartition, dict[int, LogEnd]] = defaultdict(dict)
         for broker in metadata.brokers:
             hosted = [key for key, nodes in replicas.items() if broker.node_id in nodes]
-            for key, end in _log_ends(self._brokers, broker.node_id, hosted).items():
+            for key, end in log_ends(self._brokers, broker.node_id, hosted).items():
                 ends[key][broker.node_id] = end
         winners = _winners(self._brokers, list(replicas)) if replicas else {}
         return [
@@ -151,30 +151,6 @@ def _winners(brokers: Brokers, partitions: Sequence[TopicPartition]) -> dict[Top
             return {
                 TopicPartition(each.topic, each.partition_index): each.broker_id
                 for each in answer.winners
-            }
-    return {}
-
-
-def _log_ends(
-    brokers: Brokers, node_id: int, partitions: Sequence[TopicPartition]
-) -> dict[TopicPartition, LogEnd]:
-    """Return where the logs on one broker end. Logs for which it does not answer are left out."""
-    if partitions:
-        topics = topics_with(
-            partitions, lambda _: {"current_leader_epoch": -1, "timestamp": LATEST}
-        )
-        fields = {
-            "replica_id": DEBUGGING_REPLICA,
-            "isolation_level": 0,
-            "topics": topics,
-            "timeout": brokers.timeout_ms,
-        }
-        with contextlib.suppress(ClientError):
-            answer = brokers.ask(ApiKey.LIST_OFFSETS, fields, node_id=node_id)
-            return {
-                key: LogEnd(item.leader_epoch, item.offset)
-                for key, item in partitions_in(answer.topics)
-                if not item.error_code
             }
     return {}
 

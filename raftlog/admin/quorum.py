@@ -64,23 +64,7 @@ class QuorumAdmin(Connected):
             raise Unreachable(
                 f"{error}; it seems that there is no active controller. `raftlog doctor` says why"
             ) from None
-        now_ms = wall_ms()
-        return QuorumDescription(
-            leader=quorum.leader_id if quorum.leader_id >= 0 else None,
-            epoch=quorum.leader_epoch,
-            high_watermark=quorum.high_watermark,
-            voters=tuple(sorted(voter.replica_id for voter in quorum.current_voters)),
-            replicas=(
-                *(
-                    _replica(replica, "voter", quorum, now_ms=now_ms)
-                    for replica in quorum.current_voters
-                ),
-                *(
-                    _replica(replica, "observer", quorum, now_ms=now_ms)
-                    for replica in quorum.observers
-                ),
-            ),
-        )
+        return description_of(quorum)
 
     def add_voter(self, node: int, *, address: str | None = None) -> tuple[int, ...]:
         """Make a running controller a voter, and return the ids of all voters.
@@ -130,6 +114,20 @@ class QuorumAdmin(Connected):
                         f"a machine has at most one voter, and {machine} has node {voter}: "
                         "remove that voter first"
                     )
+
+
+def description_of(quorum: Any) -> QuorumDescription:
+    """Return the quorum of a DescribeQuorum response that has just arrived."""
+    now_ms = requests.leader_time_ms(quorum) or wall_ms()
+    voters = (_replica(each, "voter", quorum, now_ms=now_ms) for each in quorum.current_voters)
+    observers = (_replica(each, "observer", quorum, now_ms=now_ms) for each in quorum.observers)
+    return QuorumDescription(
+        leader=quorum.leader_id if quorum.leader_id >= 0 else None,
+        epoch=quorum.leader_epoch,
+        high_watermark=quorum.high_watermark,
+        voters=tuple(sorted(voter.replica_id for voter in quorum.current_voters)),
+        replicas=(*voters, *observers),
+    )
 
 
 def _replica(

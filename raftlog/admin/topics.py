@@ -5,14 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.admin.queries.offsets import known_bounds
-from raftlog.client.brokers import Brokers
+from raftlog.client.brokers import Brokers, leaders_or_errors
 from raftlog.client.errors import AlreadyExists, ClientError, InvalidArgument
+from raftlog.client.lookups import addresses_in
 from raftlog.client.parallel import both
 from raftlog.client.program_warnings import warn_program
 from raftlog.client.topic_changes import wait_for_writers
+from raftlog.grouping import grouped
 from raftlog.ids import TopicPartition, format_uuid
 
 from .arguments import (
@@ -31,11 +33,13 @@ from .overtaking import partition_warnings
 from .queries import topics as requests
 from .queries.archive import TIERED
 from .queries.configs import SOURCES, TOPIC, TOPIC_SOURCE, Resource, describe_several
-from .queries.partitions import find_topics, health_of, is_internal, topics_of
+from .queries.partitions import find_topics, health_of, is_internal, partitions_in, topics_of
+from .queries.positions import connected_among, replica_ends
 from .queries.reassignments import count_added
 from .retry_topics import left_jobs_warning
 
 if TYPE_CHECKING:
+    from raftlog.protocol.log_ends import LogEnd
     from raftlog.protocol.messages import Fields
 
 TOPICS_PER_REQUEST_MAX: Final = 200  # Their configs alone take 8 KB each.
@@ -57,6 +61,21 @@ class TopicSummary:
 
 
 @dataclass(frozen=True, kw_only=True)
+class ReplicaPosition:
+    """How far one replica of a partition has come.
+
+    `end_offset` is the end of its log, or None if its broker did not answer. `lag` is the number of
+    offsets by which that is below the high watermark, or None if one of the two is not known.
+    `in_sync` says whether the ISR has it.
+    """
+
+    broker: int
+    end_offset: int | None
+    lag: int | None
+    in_sync: bool
+
+
+@dataclass(frozen=True, kw_only=True)
 class PartitionDescription:
     """One partition of a topic.
 
@@ -64,6 +83,8 @@ class PartitionDescription:
 
     `isr` are the in-sync replicas. `elr` are the eligible leader replicas: they left the ISR, but
     have all committed records.
+
+    `end_offset` is the high watermark. `positions` are in the order of `replicas`.
     """
 
     partition: int
@@ -76,6 +97,7 @@ class PartitionDescription:
     last_known_elr: tuple[int, ...]
     start_offset: int | None
     end_offset: int | None
+    positions: tuple[ReplicaPosition, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,6 +112,12 @@ class TopicDescription(TopicSummary):
     internal: bool
     configs: Mapping[str, str | None]
     partitions: tuple[PartitionDescription, ...]
+
+
+class _Offsets(NamedTuple):
+    starts: Mapping[TopicPartition, int]
+    ends: Mapping[TopicPartition, int]
+    log_ends: Mapping[int, Mapping[TopicPartition, LogEnd]]  # By broker.
 
 
 class TopicAdmin(Connected):
@@ -349,8 +377,7 @@ def _summary_of(topic: Fields, added: Mapping[TopicPartition, int]) -> TopicSumm
 
 def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescription | ClientError]:
     """Return each topic or its error, with one request of each kind for all of them."""
-    leaders = brokers.leaders(names)
-    with_leader = [key for key, leader in leaders.items() if not isinstance(leader, ClientError)]
+    metadata = brokers.retry(lambda: brokers.metadata(sorted(names)))
 
     def ask_any_broker() -> tuple[
         dict[str, Fields | ClientError], dict[Resource, list[Fields] | ClientError]
@@ -360,9 +387,7 @@ def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescript
         resources = [Resource(TOPIC, name) for name in existing]
         return found, describe_several(brokers, resources) if resources else {}
 
-    (found, configs), (starts, ends) = both(
-        ask_any_broker, lambda: known_bounds(brokers, with_leader, leaders=leaders)
-    )
+    (found, configs), offsets = both(ask_any_broker, lambda: _offsets_of(brokers, metadata))
     topics = [topic for topic in found.values() if not isinstance(topic, ClientError)]
     added = count_added(brokers, topics)
 
@@ -381,7 +406,7 @@ def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescript
                 # A topic stores this even if it is reported as the default of the brokers.
                 or (config.name, config.value) == (TIERED, "true")
             },
-            partitions=tuple(_partitions_of(topic, starts, ends)),
+            partitions=tuple(_partitions_of(topic, offsets)),
         )
 
     return {
@@ -390,9 +415,37 @@ def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescript
     }
 
 
-def _partitions_of(
-    topic: Fields, starts: Mapping[TopicPartition, int], ends: Mapping[TopicPartition, int]
-) -> Iterable[PartitionDescription]:
+def _offsets_of(brokers: Brokers, metadata: Fields) -> _Offsets:
+    """Ask the leaders, and then all replicas. In this order, no replica in sync seems to lag."""
+    leaders = leaders_or_errors(metadata)
+    led = {key: leader for key, leader in leaders.items() if not isinstance(leader, ClientError)}
+    hosted = grouped(
+        (node_id, key)
+        for key, partition in partitions_in(metadata.topics)
+        for node_id in partition.replica_nodes
+    )
+    followers = (hosted.keys() & addresses_in(metadata).keys()) - set(led.values())
+    (starts, ends), connected = both(
+        lambda: known_bounds(brokers, list(led), leaders=leaders),
+        lambda: connected_among(brokers, followers),
+    )
+    answering = connected | {led[key] for key in ends}
+    asked = {node_id: keys for node_id, keys in hosted.items() if node_id in answering}
+    return _Offsets(starts, ends, replica_ends(brokers, asked))
+
+
+def _position_of(
+    node_id: int, key: TopicPartition, offsets: _Offsets, *, in_sync: bool
+) -> ReplicaPosition:
+    log_end = offsets.log_ends.get(node_id, {}).get(key)
+    if log_end is None:
+        return ReplicaPosition(broker=node_id, end_offset=None, lag=None, in_sync=in_sync)
+    end = log_end.end_offset
+    lag = max(0, offsets.ends[key] - end) if key in offsets.ends else None
+    return ReplicaPosition(broker=node_id, end_offset=end, lag=lag, in_sync=in_sync)
+
+
+def _partitions_of(topic: Fields, offsets: _Offsets) -> Iterable[PartitionDescription]:
     for partition in sorted(topic.partitions, key=lambda partition: partition.partition_index):
         key = TopicPartition(topic.name, partition.partition_index)
         yield PartitionDescription(
@@ -404,6 +457,10 @@ def _partitions_of(
             offline=tuple(partition.offline_replicas),
             elr=tuple(getattr(partition, "eligible_leader_replicas", None) or ()),
             last_known_elr=tuple(getattr(partition, "last_known_elr", None) or ()),
-            start_offset=starts.get(key),
-            end_offset=ends.get(key),
+            start_offset=offsets.starts.get(key),
+            end_offset=offsets.ends.get(key),
+            positions=tuple(
+                _position_of(node_id, key, offsets, in_sync=node_id in partition.isr_nodes)
+                for node_id in partition.replica_nodes
+            ),
         )

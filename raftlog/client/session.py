@@ -38,6 +38,7 @@ TIMEOUT_S_DEFAULT: Final = 5.0
 # So that one server that does not answer leaves time for the others.
 CONNECT_TIMEOUT_S_MAX: Final = 2.0
 RETRY_PAUSE_S: Final = 0.1
+PATIENCE_SHARE: Final = 0.4
 # librdkafka waits half of this between its first connections. Its default of 100 makes each command
 # 40 ms slower.
 RECONNECT_MS: Final = 20
@@ -76,6 +77,11 @@ class Session:
         The command line overrides this method to show the status on the terminal.
         """
         return Status()
+
+    @property
+    def patience_s(self) -> float:
+        """How long to wait for a node that hangs, if the result is useful without it."""
+        return self.timeout_s * PATIENCE_SHARE
 
     @property
     def properties(self) -> Mapping[str, str]:

@@ -29,6 +29,7 @@ Records:
     damage.py          damaged partitions, and the records that a page has skipped
 Figures:
     rates.py, lags.py  write rates and consumer lag over time
+    timeline.py        controllers, leaders and ISRs over time
     node_metrics.py    figures that only the nodes' metrics have
     archive.py         the age of the backup, and where tiered records are stored
 SQL:

@@ -14,6 +14,8 @@ from collections.abc import Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, NamedTuple, TypeVar
 
+from raftlog.admin.evidence import Evidence
+from raftlog.admin.witness import Witness
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
@@ -27,6 +29,7 @@ CONNECTION_KEPT_S: Final = 60.0
 ANSWERS_KEPT_MAX: Final = 64  # Per user.
 FRESH_S: Final = 1.0
 SOON_S: Final = 0.1
+EVIDENCE_FRESH_S: Final = 0.5
 # An answer stays fresh for at least this multiple of the time that it took, because slow requests
 # are expensive for the cluster too.
 PAUSE_FACTOR: Final = 10
@@ -78,6 +81,8 @@ class Cluster:
 
     def __init__(self, session: Session, workers: Workers) -> None:
         self.session = session
+        self.witness = Witness(session)  # Only for the functions that `witnessed` calls.
+        self._witness_lock = threading.Lock()
         self._workers = workers
         self._idle: list[tuple[float, Brokers]] = []
         self._lock = threading.Lock()
@@ -141,6 +146,28 @@ class Cluster:
         asked.add_done_callback(lambda task: task.cancelled() or task.exception())
         return asked.result() if done and asked.exception() is None else None
 
+    async def evidence(self) -> Evidence:
+        """Return what the nodes answer now. A page needs it for "ready" or "in sync".
+
+        Raises ClientError.
+        """
+        return await self.witnessed("evidence", lambda evidence: evidence)
+
+    async def witnessed(self, name: Hashable, function: Callable[[Evidence], T]) -> T:
+        """Ask all nodes, and return `function(evidence)`. Raises ClientError.
+
+        Unlike `known`, this never returns a stale result, however long the requests take.
+        """
+
+        def look(_brokers: Brokers) -> T:
+            with self._witness_lock:
+                return function(self.witness.look())
+
+        found = self._answers.get(name)
+        if found is None or time.monotonic() - found.at_s >= EVIDENCE_FRESH_S:
+            found = await asyncio.shield(self._ask_once(name, look))
+        return found.value  # type: ignore[no-any-return]
+
     def _ask_once(
         self, name: Hashable, function: Callable[..., Any], *arguments: Any
     ) -> asyncio.Task[Answer]:
@@ -166,6 +193,7 @@ class Cluster:
         self._in_flight.clear()
 
     def close(self) -> None:
+        self.witness.close()
         with self._lock:
             for _, brokers in self._idle:
                 brokers.close()

@@ -19,9 +19,8 @@ from raftlog.ids import TopicPartition
 
 from .facts import Broker
 
-# The share of the timeout to wait for a node that hangs. Later requests skip that node.
-PROBE_SHARE: Final = 0.4
-CONTROLLER_SHARE: Final = 0.6  # The same for the active controller. Longer than an election.
+# The share of the timeout to wait for the active controller. It is longer than an election.
+CONTROLLER_SHARE: Final = 0.6
 
 T = TypeVar("T")
 
@@ -30,7 +29,7 @@ def probe(session: Session, server: Address) -> WireClient | ClientError:
     """Return a connection to a node, or why it does not answer this machine."""
     try:
         with ExitStack() as unless_used:
-            client = open_connection(session, server, timeout_s=session.timeout_s * PROBE_SHARE)
+            client = open_connection(session, server, timeout_s=session.patience_s)
             unless_used.enter_context(client)
             client.supported_versions()
             unless_used.pop_all()

@@ -17,7 +17,7 @@ from raftlog.admin.queries.cluster import (
     configured_voters,
     registered_brokers,
 )
-from raftlog.admin.queries.quorum import describe_quorum
+from raftlog.admin.queries.quorum import clock_ahead_ms, describe_quorum, leader_time_ms
 from raftlog.client.brokers import leaders_or_errors
 from raftlog.client.connecting import cluster_id_at
 from raftlog.client.errors import ClientError, Refused, Unreachable
@@ -248,15 +248,8 @@ def read_quorum(answer: Any, *, asked_ms: int, answered_ms: int) -> tuple[Quorum
     In a DescribeQuorum response, the leader's own entry has its current time. The other times are
     measured against that. Before Kafka 3.3 the response has no times, and the difference is None.
     """
-    leader_ms: int = next(
-        (
-            getattr(voter, "last_fetch_timestamp", -1)
-            for voter in answer.current_voters
-            if voter.replica_id == answer.leader_id
-        ),
-        -1,
-    )
-    if leader_ms < 0:
+    leader_ms = leader_time_ms(answer)
+    if leader_ms is None:
         without_times = tuple(Voter(voter.replica_id) for voter in answer.current_voters)
         return Quorum(answer.leader_id, without_times), None
 
@@ -269,6 +262,5 @@ def read_quorum(answer: Any, *, asked_ms: int, answered_ms: int) -> tuple[Quorum
         )
         for voter in answer.current_voters
     )
-    # The leader read its clock during the request. Assume the smallest possible difference.
-    ahead_ms = max(0, leader_ms - answered_ms) or min(0, leader_ms - asked_ms)
+    ahead_ms = clock_ahead_ms(answer, asked_ms=asked_ms, answered_ms=answered_ms)
     return Quorum(answer.leader_id, tuple(voters)), ahead_ms

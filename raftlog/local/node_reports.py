@@ -34,10 +34,15 @@ class Reports:
     _failure: str = ""
     _reader: threading.Thread | None = None
 
-    def follow(self, process: Process, clock: Callable[[], float]) -> None:
-        """Read the standard output of a process in a thread, until the process has ended."""
+    def follow(
+        self,
+        process: Process,
+        clock: Callable[[], float],
+        on_end: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Read the standard output of a process in a thread, which calls `on_end` at its end."""
         self._reader = threading.Thread(
-            target=self._read, args=(process.stdout, clock), name="reports", daemon=True
+            target=self._read, args=(process.stdout, clock, on_end), name="reports", daemon=True
         )
         self._reader.start()
 
@@ -47,7 +52,9 @@ class Reports:
             self._reader.join(LAST_REPORT_WAIT_S)
         return self._failure
 
-    def _read(self, pipe: IO[bytes], clock: Callable[[], float]) -> None:
+    def _read(
+        self, pipe: IO[bytes], clock: Callable[[], float], on_end: Callable[[], None] = lambda: None
+    ) -> None:
         with pipe:
             for line in pipe:
                 # A module may have printed something while Python started.
@@ -59,6 +66,7 @@ class Reports:
                         self.wait = fields["WAIT"]
                     self.has_started |= "READY" in fields
                     self.watched_s = clock() if "WATCHDOG" in fields else math.inf
+        on_end()
 
     def end_if_silent(self, process: Process, *, now_s: float, silence_s_max: float) -> bool:
         """End a node that hangs, so that its log shows where. Return True if this call did."""

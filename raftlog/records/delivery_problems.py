@@ -10,6 +10,7 @@ import contextlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.admin.queries.configs import BROKER, TOPIC, Resource, config_values, describe_configs
+from raftlog.admin.witness import Witness
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.rights_advice import how_to_allow
@@ -145,12 +146,21 @@ def why_silent(brokers: Brokers, topic: str) -> str | None:
 
     Raises ClientError.
     """
+    with Witness(brokers.session) as witness:
+        evidence = witness.settled_look()
+        if evidence.confirms_metadata:
+            return _why_not_led(witness.brokers, topic)
+        # The error of a connection names the address, which may be advertised wrongly.
+        errors = [
+            witness.errors[node] for node in sorted(witness.errors.keys() & evidence.unfenced)
+        ]
+        if errors and not evidence.answering:
+            return errors[0]
+        return f"{evidence.problem} ({errors[0]})" if errors else evidence.problem
+
+
+def _why_not_led(brokers: Brokers, topic: str) -> str | None:
     metadata = brokers.metadata([topic])
-    for broker in metadata.brokers:
-        try:
-            brokers.client(broker.node_id)
-        except Unreachable as error:
-            return str(error)
     replicas_min = int(_config(brokers, topic, REPLICAS_MIN) or 1)
     for partition in metadata.topics[0].partitions:
         name = f"{topic}-{partition.partition_index}"

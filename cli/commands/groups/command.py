@@ -34,6 +34,7 @@ from ...terminal.output import (
     print_rows,
     print_text,
 )
+from ...terminal.watching import clear_screen
 
 if TYPE_CHECKING:
     from raftlog.doctor.group_progress import GroupProgress, LagReason
@@ -43,7 +44,6 @@ app = typer.Typer(
 )
 
 WATCH_PAUSE_S: Final = 2.0
-CLEAR_SCREEN: Final = "\x1b[2J\x1b[H"
 
 
 @command(app, "list")
@@ -119,9 +119,7 @@ def describe(
                 for name, one in found.items()
                 if isinstance(one, GroupDescription)
             }
-            if sys.stdout.isatty():
-                sys.stdout.write(CLEAR_SCREEN)
-                sys.stdout.flush()
+            clear_screen()
             show_all(session, names, found, progress, with_members=members)
             sys.stdout.flush()
             time.sleep(WATCH_PAUSE_S)

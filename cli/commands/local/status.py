@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import asdict
+from typing import Any
 
 import typer
 
+from raftlog.admin.evidence import READY
 from raftlog.client.session import Session
 from raftlog.local.files.machine_files import check_not_machine
 from raftlog.local.files.node_files import prepared_nodes
 from raftlog.local.up.running import DIRECTORY_DEFAULT, lack_of_room, process_of
-from raftlog.local.up.status import READY, admin_config, cluster_status
+from raftlog.local.up.status import ClusterStatus, admin_config, cluster_status
 from raftlog.text.shell import shell_command
 
 from ...command import CommandSession, command
@@ -44,6 +46,7 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
         return EXIT_FAILED
     found = cluster_status(directory)
     rows = [asdict(node) for node in found.nodes]
+    problem = None if found.evidence is None else found.evidence.problem
     view = found.view
     warning = None if view is None else view.archive_warning
     if found.state == READY:
@@ -56,28 +59,47 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
     if session.as_json:
         about = {
             "state": found.state,
+            "condition": found.condition,
+            "problem": problem,
             "directory": str(directory),
             "process": found.process,
             "bootstrap_servers": found.bootstrap_servers,
         }
+        current = view if view is not None and view.evidence.has_quorum else None
         partitions = {
-            "under_replicated": view and view.under_replicated,
-            "without_leader": view and view.leaderless,
+            "under_replicated": current and current.under_replicated,
+            "without_leader": current and current.leaderless,
         }
         warnings = {} if warning is None else {"warning": warning}
         cluster = {**about, "services": found.services, "nodes": rows, **partitions, **warnings}
         print_json(cluster | jobs.document())
     else:
         print_text(
-            f"{found.state} in {directory} (process {found.process}); bootstrap servers: "
+            f"{found.condition} in {directory} (process {found.process}); bootstrap servers: "
             f"{found.bootstrap_servers}"
         )
         for name, address in found.services.items():
             print_text(f"{name}: {address}")
         print_text()
-        print_rows(["node", "address", "state", "quorum", "leads", "in_sync"], rows)
-        print_text(f"\n{summary_line(view)}")
+        print_rows(
+            ["node", "address", "state", "quorum", "leads", "in_sync"], _rows_for_people(found)
+        )
+        print_text()
+        if view is not None or problem is None:
+            print_text(summary_line(view))
+        if problem is not None:
+            print_text(problem)
         jobs.show()
         if warning is not None:
             print_warning(f"warning: {warning}")
     return EXIT_OK if found.state == READY and jobs.can_all_start else EXIT_FAILED
+
+
+def _rows_for_people(found: ClusterStatus) -> list[dict[str, Any]]:
+    rows = [asdict(node) for node in found.nodes]
+    if found.evidence is not None:
+        for row in rows:
+            row["state"] = found.evidence.describe(row["node"])
+            if not found.evidence.vouches_for(row["node"]):
+                row |= {"leads": None, "in_sync": None}
+    return rows

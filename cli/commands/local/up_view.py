@@ -9,12 +9,16 @@ import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
+from raftlog.admin.evidence import ELECTING, READY, SILENT
 from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
 from raftlog.client.session import BOOTSTRAP_DEFAULT
 from raftlog.local.files.durability import describe_durability
+from raftlog.local.up.supervisor import NodeState
 from raftlog.local.up.up import Observer, OpenCluster, Ready
+from raftlog.system.clocks import wall_ms
 from raftlog.system.shells import SHELL
 from raftlog.text.display import counted, printable
 from raftlog.text.shell import shell_command
@@ -23,13 +27,25 @@ from ...terminal.output import LiveDisplay, print_json, print_text
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
+    from rich.text import Text
 
-    from raftlog.local.up.up_watch import ClusterView
+    from raftlog.local.up.supervisor import NodeProcess
+    from raftlog.local.up.up_watch import ClusterView, News
+    from raftlog.protocol.history import ClusterEvent
     from raftlog.server.log_file import LogFile
 
-EVENTS_SHOWN: Final = 8
+LINES_KEPT: Final = 200  # The terminal shows as many as fit.
+EVENTS_KEPT: Final = 20_000  # A thousand of them may share a line.
 REFRESH_S: Final = 0.25
-STATE_STYLES: Final = {"ready": "", "starting": "yellow"}  # All other states are red.
+# All other states are red.
+STATE_STYLES: Final = {READY: "", "starting": "yellow", ELECTING: "yellow"}
+TABLE_FRAME_LINES: Final = 4
+
+
+class _Line(NamedTuple):
+    time_ms: int
+    text: str
+    style: str = ""
 
 
 class _Health(NamedTuple):
@@ -111,6 +127,14 @@ class View(Observer):
         with _printing():
             print_text(f"{time.strftime('%H:%M:%S')} {text}")
 
+    def tell(self, news: News) -> None:
+        from raftlog.admin.event_text import clock_time, lines_of
+
+        lines = [_Line(each.time_ms, each.text) for each in (*lines_of(news.events), *news.notes)]
+        with _printing():
+            for line in sorted(lines, key=lambda line: line.time_ms):
+                print_text(f"{clock_time(line.time_ms)} {line.text}")
+
     def show(self, view: ClusterView | None) -> None:
         with _printing():  # This also writes the lines that had no room.
             if self._log is not None:
@@ -151,6 +175,14 @@ class JsonView(View):
             kind, text=text, **({} if node is None else {"node": node, "pid": self._pid(node)})
         )
 
+    def tell(self, news: News) -> None:
+        from raftlog.admin.event_text import sentence_of
+
+        for event in news.events:
+            self._line("history", text=sentence_of(event), change=asdict(event))
+        for note in news.notes:
+            self.event(note.kind, note.text, node=note.node)
+
     def _pid(self, node_id: int) -> int | None:
         return next((node.pid for node in self.supervisor.nodes if node.node_id == node_id), None)
 
@@ -169,7 +201,10 @@ class LiveView(View):
     ) -> None:
         super().__init__(cluster, release=release)
         self._headline = f"starting {counted(len(self.supervisor.nodes), 'node')} in {self.where} …"
-        self._events: deque[str] = deque(maxlen=EVENTS_SHOWN)
+        self._events: deque[ClusterEvent] = deque(maxlen=EVENTS_KEPT)
+        self._event_lines: list[_Line] = []
+        self._other_lines: deque[_Line] = deque(maxlen=LINES_KEPT)
+        self._failover: _Line | None = None  # The last one stays on the screen.
         self._view: ClusterView | None = None
         self._display = LiveDisplay(self._render, refresh_s=REFRESH_S)
 
@@ -196,16 +231,58 @@ class LiveView(View):
         self._display.draw(force=True)
 
     def event(self, kind: str, text: str, *, node: int | None = None) -> None:
-        self._events.append(printable(f"{time.strftime('%H:%M:%S')} {text}"))
+        self._other_lines.append(_Line(wall_ms(), text, "red" if kind == "died" else "dim"))
         self._display.draw(force=True)
+
+    def tell(self, news: News) -> None:
+        from raftlog.admin.event_text import lines_of
+        from raftlog.admin.failovers import FAILOVER
+
+        if news.events:
+            self._events.extend(news.events)
+            lines = deque(lines_of(self._events), maxlen=LINES_KEPT)
+            self._event_lines = [_Line(line.time_ms, line.text) for line in lines]
+        for note in news.notes:
+            self._other_lines.append(_Line(note.time_ms, note.text, "yellow"))
+            if note.kind == FAILOVER:
+                self._failover = self._other_lines[-1]
 
     def show(self, view: ClusterView | None) -> None:
         self._view = view
         self._display.draw()
 
     def _render(self) -> RenderableType:
-        from rich.box import SIMPLE_HEAD
+        from rich import get_console
         from rich.console import Group
+        from rich.text import Text
+
+        console = get_console()
+
+        def height_of(text: Text) -> int:
+            return len(text.wrap(console, console.width))
+
+        headline = Text(self._headline, "bold")
+        summary = [Text(summary_line(self._view))]
+        if self._ready and self._view is not None and (problem := self._view.evidence.problem):
+            summary.append(Text(problem, "yellow" if self._view.evidence.is_electing else "red"))
+        room = console.height - 1 - len(self.supervisor.nodes) - TABLE_FRAME_LINES
+        room -= sum(map(height_of, [headline, *summary]))
+
+        # The newest lines get the room first, after the last failover.
+        lines = sorted([*self._event_lines, *self._other_lines], key=lambda line: line.time_ms)
+        texts: dict[_Line, Text] = {}
+        for line in filter(None, [self._failover, *reversed(lines)]):
+            if line not in texts:
+                text = _text_of(line)
+                room -= height_of(text)
+                if room < 0 and texts:
+                    break
+                texts[line] = text
+        shown = (texts[line] for line in lines if line in texts)
+        return Group(headline, self._table(), *summary, *shown)
+
+    def _table(self) -> RenderableType:
+        from rich.box import SIMPLE_HEAD
         from rich.table import Table
         from rich.text import Text
 
@@ -218,31 +295,42 @@ class LiveView(View):
                 no_wrap=True,
             )
         for node in self.supervisor.nodes:
-            is_listed = view is not None and node.node_id in view.brokers
-            role = "voter" if view is None else view.role_of(node.node_id)
-            state: str = node.state.value
-            if state == "running":
-                # The process runs, but the node is ready only when the cluster lists it.
-                state = "ready" if is_listed else "starting"
-            leads = str(view.leads.get(node.node_id, 0)) if view is not None else "-"
-            in_sync = str(view.in_sync.get(node.node_id, 0)) if view is not None else "-"
-            style = STATE_STYLES.get(state, "red")
+            state = self._state_of(node)
+            counts = ["-", "-"]
+            if view is not None and view.evidence.vouches_for(node.node_id):
+                counts = [str(each.get(node.node_id, 0)) for each in (view.leads, view.in_sync)]
             table.add_row(
                 str(node.node_id),
                 node.address,
-                Text(state, style),
-                role,
-                leads,
-                in_sync,
+                Text(state, STATE_STYLES.get(state, "red")),
+                "voter" if view is None else view.role_of(node.node_id),
+                *counts,
                 str(node.restarts),
                 str(node.pid or "-"),
             )
-        return Group(
-            Text(self._headline, "bold"),
-            table,
-            Text(summary_line(view)),
-            *(Text(line, "dim") for line in self._events),
-        )
+        return table
+
+    def _state_of(self, node: NodeProcess) -> str:
+        view = self._view
+        if node.state is not NodeState.RUNNING:
+            return node.state.value
+        if view is not None and node.node_id in view.brokers:
+            return READY
+        if view is None or not self._ready:
+            return "starting"
+        if not node.reports.has_started:
+            return NodeState.WAITING.value
+        condition = view.evidence.condition_of(node.node_id)
+        # The node has failed after the last look. The line below the table has the durations.
+        return SILENT if condition == READY else condition
+
+
+def _text_of(line: _Line) -> Text:
+    from rich.text import Text
+
+    from raftlog.admin.event_text import clock_time
+
+    return Text.assemble((clock_time(line.time_ms), "dim"), " ", (printable(line.text), line.style))
 
 
 def export_of(servers: str, environ: Mapping[str, str]) -> str | None:
@@ -262,11 +350,10 @@ def summary_line(view: ClusterView | None) -> str:
     """Return a summary of all partitions in one line."""
     if view is None:
         return "waiting for a node to answer"
-    state = (
-        f"{view.under_replicated} under-replicated, {view.leaderless} without a leader"
-        if view.under_replicated or view.leaderless
-        else "all in sync"
-    )
+    if view.evidence.has_quorum and (view.under_replicated or view.leaderless):
+        state = f"{view.under_replicated} under-replicated, {view.leaderless} without a leader"
+    else:
+        state = "all in sync" if view.evidence.confirms_metadata else "state unknown"
     line = f"{counted(view.topics, 'topic')} · {counted(view.partitions, 'partition')}, {state}"
     return (
         line if view.messages_per_s is None else f"{line} · {view.messages_per_s:,.0f} messages/s"

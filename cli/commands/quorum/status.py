@@ -3,24 +3,50 @@
 from __future__ import annotations
 
 from dataclasses import astuple
-from typing import Final
+from functools import partial
+from typing import Annotated, Final
+
+import typer
 
 from raftlog.admin.connected import connect
-from raftlog.admin.quorum import QuorumAdmin
+from raftlog.admin.evidence import Evidence
+from raftlog.admin.quorum import QuorumAdmin, QuorumDescription, description_of
+from raftlog.client.brokers import Brokers
 
 from ...command import CommandSession, command
 from ...terminal.output import print_json, print_pairs, print_rows, print_text
+from ...terminal.watching import watch_cluster
 from .command import app
 
 # The fields of QuorumReplica.
 COLUMNS: Final = ("node", "role", "log_end", "lag", "last_fetch_ms", "last_caught_up_ms")
 
 
-@command(app, "status")
-def status(session: CommandSession) -> None:
-    """Show the leader of the metadata quorum, and the progress of each voter and observer."""
+@command(app, "status", "quorum status --watch")
+def status(
+    session: CommandSession,
+    watch: Annotated[
+        bool, typer.Option("--watch", help="Show it again every second, until Ctrl-C.")
+    ] = False,
+) -> None:
+    """Show the leader of the metadata quorum, its term, and the progress of each node.
+
+    With --json, the term is `epoch`, as in Kafka.
+    """
+    if watch:
+        watch_cluster(session, _current, partial(_show, session), as_json=session.as_json)
     with connect(QuorumAdmin, session) as admin:
-        quorum = admin.describe_quorum()
+        _show(session, admin.describe_quorum())
+
+
+def _current(brokers: Brokers, evidence: Evidence) -> QuorumDescription | None:
+    if evidence.quorum is not None:
+        return description_of(evidence.quorum)
+    # With a quorum, this raises the reason why the cluster does not describe it.
+    return connect(QuorumAdmin, brokers).describe_quorum() if evidence.has_quorum else None
+
+
+def _show(session: CommandSession, quorum: QuorumDescription) -> None:
     rows = [dict(zip(COLUMNS, astuple(replica), strict=True)) for replica in quorum.replicas]
     summary = {
         "leader": -1 if quorum.leader is None else quorum.leader,
@@ -30,6 +56,6 @@ def status(session: CommandSession) -> None:
     if session.as_json:
         print_json(summary | {"replicas": rows})
         return
-    print_pairs(summary)
+    print_pairs({"term" if name == "epoch" else name: value for name, value in summary.items()})
     print_text()
     print_rows(COLUMNS, rows)

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+import os
+import sys
+from collections.abc import Sequence
+from functools import partial
+from typing import Annotated, Any, Final
 
 import typer
 
@@ -10,6 +14,7 @@ from raftlog.admin.connected import connect
 from raftlog.admin.queries.partitions import find_topics, topics_of
 from raftlog.admin.topics import (
     PartitionDescription,
+    ReplicaPosition,
     TopicAdmin,
     TopicDescription,
     TopicSummary,
@@ -33,6 +38,10 @@ from ...terminal.output import (
     print_warning,
     with_former_names,
 )
+from ...terminal.watching import watch_cluster
+
+LINES_AROUND_ROWS: Final = 12  # Of one topic on the screen of --watch.
+ROWS_SHOWN_MIN: Final = 3
 
 app = typer.Typer(
     help="Create, list, describe, change, move and delete topics.", no_args_is_help=True
@@ -120,28 +129,56 @@ def list_topics(
     )
 
 
-@command(app, "describe", "topics describe orders", "topics describe 'log*'")
+@command(app, "describe", "topics describe orders", "topics describe 'log*' --watch")
 def describe(
     session: CommandSession,
     names: Annotated[
         list[str],
         typer.Argument(metavar="TOPIC", help="Names or patterns.", autocompletion=complete_topic),
     ],
+    watch: Annotated[
+        bool, typer.Option("--watch", help="Show it again every second, until Ctrl-C.")
+    ] = False,
 ) -> None:
     """Show the configs of topics, and the leader, replicas, ISR and offsets of each partition.
 
-    With --json, each topic is one line.
+    A partition's end is its high watermark. The position `3:90(-10)` says that the log of broker 3
+    ends at 90, which is 10 below that. With --json, each topic is one line.
     """
-    failed: dict[str, ClientError] = {}
+    if watch:
+        watch_cluster(
+            session,
+            lambda brokers, _: describe_all(brokers, names),
+            partial(show_all, session, fits_screen=sys.stdout.isatty()),
+            as_json=session.as_json,
+        )
     with Brokers(session) as brokers:
-        chosen = find_topics(brokers, names)
-        topics = connect(TopicAdmin, brokers).describe_topics(chosen, on_error=failed.__setitem__)
-    for place, name in enumerate(chosen):
-        if name in failed:
-            raise failed[name]
+        show_all(session, describe_all(brokers, names))
+
+
+def describe_all(brokers: Brokers, names: list[str]) -> list[TopicDescription | ClientError]:
+    failed: dict[str, ClientError] = {}
+    chosen = find_topics(brokers, names)
+    topics = connect(TopicAdmin, brokers).describe_topics(chosen, on_error=failed.__setitem__)
+    return [failed.get(name) or topics[name] for name in chosen]
+
+
+def show_all(
+    session: CommandSession,
+    topics: list[TopicDescription | ClientError],
+    *,
+    fits_screen: bool = False,
+) -> None:
+    rows_max = None
+    if fits_screen:
+        lines = os.get_terminal_size().lines // max(1, len(topics))
+        rows_max = max(ROWS_SHOWN_MIN, lines - LINES_AROUND_ROWS)
+    for place, topic in enumerate(topics):
+        if isinstance(topic, ClientError):
+            raise topic
         if place and not session.as_json:
             print_text()
-        show(session, topics[name])
+        show(session, topic, rows_max=rows_max)
 
 
 def health(topic: TopicSummary) -> dict[str, int]:
@@ -153,10 +190,19 @@ def health(topic: TopicSummary) -> dict[str, int]:
 
 
 def partition_row(partition: PartitionDescription) -> dict[str, Any]:
-    return {name.removesuffix("_offset"): value for name, value in vars(partition).items()}
+    return _fields_of(partition) | {"positions": [_fields_of(each) for each in partition.positions]}
 
 
-def show(session: CommandSession, topic: TopicDescription) -> None:
+def _fields_of(value: PartitionDescription | ReplicaPosition) -> dict[str, Any]:
+    return {name.removesuffix("_offset"): each for name, each in vars(value).items()}
+
+
+def position_text(position: ReplicaPosition) -> str:
+    end = "?" if position.end_offset is None else position.end_offset
+    return f"{position.broker}:{end}" + (f"(-{position.lag})" if position.lag else "")
+
+
+def show(session: CommandSession, topic: TopicDescription, *, rows_max: int | None) -> None:
     rows = [partition_row(partition) for partition in topic.partitions]
     if session.as_json:
         summary = {
@@ -179,12 +225,32 @@ def show(session: CommandSession, topic: TopicDescription) -> None:
     configs = ", ".join(f"{key}={value}" for key, value in sorted(topic.configs.items()))
     print_pairs(shown | {"configs": configs or "(defaults)"})
     print_text()
+    show_partitions(topic.partitions, rows_max=rows_max)
+
+
+def show_partitions(partitions: Sequence[PartitionDescription], *, rows_max: int | None) -> None:
+    """If not all partitions may be shown, those with a problem come first."""
+    shown = partitions
+    if rows_max is not None and len(partitions) > rows_max:
+        shown = sorted(partitions, key=_health_rank)[:rows_max]
+    rows = [
+        _fields_of(partition) | {"positions": " ".join(map(position_text, partition.positions))}
+        for partition in shown
+    ]
     optional = [
         column
         for column in ("offline", "elr", "last_known_elr")
         if any(row[column] for row in rows)
     ]
-    print_rows(["partition", "leader", "replicas", "isr", *optional, "start", "end"], rows)
+    columns = ["partition", "leader", "replicas", "isr", *optional, "start", "end", "positions"]
+    print_rows(columns, rows)
+    if len(shown) < len(partitions):
+        print_text(f"and {len(partitions) - len(shown):,} more; those with a problem come first")
+
+
+def _health_rank(partition: PartitionDescription) -> tuple[bool, int]:
+    behind = sum(not each.in_sync or each.lag != 0 for each in partition.positions)
+    return partition.leader is not None, -behind
 
 
 @command(app, "delete")

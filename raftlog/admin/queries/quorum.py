@@ -44,6 +44,22 @@ def describe_quorum(client: WireClient) -> Fields:
     return partition
 
 
+def leader_time_ms(quorum: Fields) -> int | None:
+    """Return the leader's time, which is in its own entry. It is None before Kafka 3.3."""
+    for voter in quorum.current_voters:
+        if voter.replica_id == quorum.leader_id and getattr(voter, "last_fetch_timestamp", -1) >= 0:
+            return int(voter.last_fetch_timestamp)
+    return None
+
+
+def clock_ahead_ms(quorum: Fields, *, asked_ms: int, answered_ms: int) -> int | None:
+    """Return how far the leader's clock is ahead of this machine's, if the response shows that."""
+    if (leader_ms := leader_time_ms(quorum)) is None:
+        return None
+    # The leader read its clock during the request. Assume the smallest possible difference.
+    return max(0, leader_ms - answered_ms) or min(0, leader_ms - asked_ms)
+
+
 def describe_controllers(client: WireClient, *, without_vote: bool = False) -> dict[int, str]:
     """Return the addresses of the voters or, with `without_vote`, of the other controllers.
 

@@ -3,7 +3,7 @@
 Each module has its `ROUTES`. A page in the navigation also has a `TAB`, which is its title and its
 path. Start with `topics.py`.
 
-    The cluster   overview, broker
+    The cluster   overview, quorum (voters, links and history), broker
     Topics        topics, topic_summary, topic_settings, topic_changes, readers (a topic's groups)
     Records       records (a list), record (one record, and sending), current_rows, sql, schemas
     Groups        groups, group, deliveries (of a queue)
@@ -26,6 +26,7 @@ from . import (
     overview,
     owner,
     pipeline,
+    quorum,
     quotas,
     readers,
     record,
@@ -43,6 +44,7 @@ from . import (
 TOPICS: Final = (topics, topic_summary, records, record, readers, topic_settings, topic_changes)
 PAGES: Final = (
     overview,
+    quorum,
     pipeline,
     owner,
     broker,

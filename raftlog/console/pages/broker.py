@@ -57,7 +57,8 @@ async def broker(request: Request) -> Response:
     directories = None
     configs = None
     scrubs = None
-    if node.is_up:
+    evidence = await cluster.evidence()
+    if node.is_up and node.node_id in evidence.answering:
         directories, configs, scrubs = await asyncio.gather(
             if_possible(
                 cluster.known(
@@ -94,6 +95,7 @@ async def broker(request: Request) -> Response:
         request,
         "pages/broker.html",
         node=node,
+        evidence=evidence,
         memory_bytes=memory.get(node.node_id),
         directories=directories,
         scrubs=scrubs,

@@ -11,10 +11,10 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
+from raftlog.admin.evidence import Evidence
 from raftlog.admin.queries.cluster import registered_brokers
 from raftlog.admin.queries.log_dirs import directories_of
 from raftlog.admin.queries.partitions import health_of
-from raftlog.admin.queries.quorum import describe_quorum
 from raftlog.admin.queries.reassignments import count_added
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
@@ -60,19 +60,15 @@ class Survey(NamedTuple):
     leaderless: int
 
 
-def survey(brokers: Brokers) -> Survey:
+def survey(brokers: Brokers, evidence: Evidence) -> Survey:
     """Return the nodes and the partition counts of the cluster. Raises ClientError."""
     metadata = brokers.retry(brokers.metadata)
     partitions = [partition for topic in metadata.topics for partition in topic.partitions]
     leads = Counter(partition.leader_id for partition in partitions)
     in_sync = Counter(node for partition in partitions for node in partition.isr_nodes)
     hosted = Counter(node for partition in partitions for node in partition.replica_nodes)
-    active = -1
-    voters = frozenset[int]()
-    with contextlib.suppress(ClientError):  # The user may lack the right.
-        quorum = describe_quorum(brokers.client())
-        active = quorum.leader_id
-        voters = frozenset(voter.replica_id for voter in quorum.current_voters)
+    members = () if evidence.quorum is None else evidence.quorum.current_voters
+    voters = frozenset(voter.replica_id for voter in members)
 
     live = {broker.node_id: f"{broker.host}:{broker.port}" for broker in metadata.brokers}
     # Metadata lists only live brokers. The registrations also have those that are down.
@@ -88,16 +84,16 @@ def survey(brokers: Brokers) -> Survey:
             addresses.get(node_id, ""),
             is_broker=node_id in addresses,
             is_controller=node_id in voters,
-            is_active=node_id == active,
+            is_active=node_id == evidence.controller,
             is_up=node_id in live or node_id not in addresses,
             leads=leads[node_id],
             in_sync=in_sync[node_id],
             hosted=hosted[node_id],
-            **(disk_of(brokers, node_id) if node_id in live else {}),
+            **(disk_of(brokers, node_id) if node_id in evidence.answering else {}),
         )
         for node_id in sorted(addresses.keys() | voters)
     ]
-    added = count_added(brokers, metadata.topics)
+    added = count_added(brokers, metadata.topics) if evidence.has_quorum else {}
     return Survey(
         nodes,
         sum(not is_bookkeeping(topic.name) for topic in metadata.topics),
@@ -141,6 +137,7 @@ async def overview(request: Request) -> Response:
         request,
         "pages/overview.html",
         survey=await survey_of(cluster),
+        evidence=await cluster.evidence(),
         backup=backup,
         memory=memory,
         groups=len(groups),
@@ -149,7 +146,10 @@ async def overview(request: Request) -> Response:
 
 
 async def survey_of(cluster: Cluster) -> Survey:
-    return await cluster.known("survey", survey)
+    evidence = await cluster.evidence()
+    # A survey from before a failure or a repair is not shown after it.
+    name = "survey", evidence.has_quorum, evidence.controller, evidence.answering, evidence.unfenced
+    return await cluster.known(name, survey, evidence)
 
 
 def diagnose(brokers: Brokers) -> Diagnosis:

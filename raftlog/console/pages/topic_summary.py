@@ -96,6 +96,7 @@ async def summary(request: Request) -> Response:
         "pages/topic_summary.html",
         topic={"topic": name},
         found=topic,
+        evidence=await cluster.evidence(),
         damaged=damaged.get(name, 0),
         records=records if len(topic.bounds) == topic.partition_count else None,
         size_bytes=(sizes or {}).get(name),

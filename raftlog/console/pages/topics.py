@@ -101,6 +101,7 @@ async def topics(request: Request) -> Response:
         request,
         "pages/topics.html",
         listing=listing,
+        evidence=await cluster.evidence(),
         roles=(await roles_soon(cluster)).topics,
         tiered=set(tiered or ()),
         has_internal=has_internal,
@@ -143,21 +144,24 @@ def count_records(brokers: Brokers, topics: Sequence[str] | None) -> dict[str, i
 
 async def partitions(request: Request) -> Response:
     name = request.path_params["topic"]
-    topic = await cluster_of(request).known(
-        ("topic", name), lambda brokers: connect(TopicAdmin, brokers).describe_topic(name)
+    cluster = cluster_of(request)
+    evidence = await cluster.evidence()
+    # A description from before a failure or a repair is not shown after it.
+    topic = await cluster.known(
+        ("topic", name, evidence.answering, evidence.unfenced),
+        lambda brokers: connect(TopicAdmin, brokers).describe_topic(name),
     )
     nodes = sorted({node for row in topic.partitions for node in row.replicas})
-    places = await if_possible(cluster_of(request).known(("places", name), archive.places_of, name))
+    places = await if_possible(cluster.known(("places", name), archive.places_of, name))
     return render(
         request,
         "pages/partitions.html",
         topic={"topic": name},
         places=places,
-        order_warnings=await cluster_of(request).known(
-            ("overtaking", name), partition_warnings, [name]
-        ),
+        order_warnings=await cluster.known(("overtaking", name), partition_warnings, [name]),
         partitions=topic.partitions,
         nodes=nodes,
+        evidence=evidence,
     )
 
 

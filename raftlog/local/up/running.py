@@ -26,6 +26,7 @@ from raftlog.text.shell import shell_command
 DIRECTORY_DEFAULT: Final = Path("raftlog-data")
 LOCK_FILE: Final = ".up.lock"  # It contains the process id of `raftlog up`.
 # This file exists while `raftlog up` runs. After a kill, it stays until the nodes have ended.
+# It is empty until the cluster is ready.
 RUNNING_FILE: Final = ".up.running"
 # This folder exists until `raftlog restore` has written everything.
 RESTORE_FOLDER: Final = ".restore"
@@ -61,12 +62,25 @@ def locked(directory: Path) -> Iterator[None]:
         file.write(str(os.getpid()))
         file.flush()
         _wait_for_nodes(directory, Status())
-        (directory / RUNNING_FILE).touch()
+        (directory / RUNNING_FILE).write_bytes(b"")
         try:
             yield
         finally:
             with contextlib.suppress(OSError):
                 (directory / RUNNING_FILE).unlink()
+
+
+def mark_ready(directory: Path) -> None:
+    """Tell `raftlog status` that the start is over."""
+    with contextlib.suppress(OSError):
+        (directory / RUNNING_FILE).write_bytes(b"ready\n")
+
+
+def has_been_ready(directory: Path) -> bool:
+    try:
+        return bool((directory / RUNNING_FILE).read_bytes())
+    except OSError:
+        return False
 
 
 def lack_of_room(directory: Path) -> str | None:

@@ -3,32 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from raftlog.client.brokers import Brokers
+from raftlog.admin.evidence import NO_QUORUM, READY, Evidence
 from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
 from raftlog.local.files.node_files import FOLDER, client_address, prepared_nodes
 from raftlog.local.security.protection import ADMIN
 
 from .archive_watch import ArchiveWatch
-from .running import process_of, services_of
-from .up_watch import REQUEST_TIMEOUT_S, ClusterView, answers, look
+from .running import has_been_ready, process_of, services_of
+from .up_watch import ClusterView, view_of, witness_of
 
-READY: Final = "ready"
 STARTING: Final = "starting"
 STOPPED: Final = "stopped"
+DEGRADED: Final = "degraded"
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeStatus:
-    """One node. `leads` and `in_sync` count partitions."""
+    """One node. `leads` and `in_sync` count partitions.
+
+    `state` is READY, STOPPED or else STARTING, as programs expect. `condition` is more exact.
+    """
 
     node: int
     address: str
     state: str
+    condition: str
     quorum: str
     leads: int
     in_sync: int
@@ -36,9 +40,14 @@ class NodeStatus:
 
 @dataclass(frozen=True, kw_only=True)
 class ClusterStatus:
-    """`process` is None if the cluster is stopped. `view` is None if no node answers."""
+    """`process` is None if the cluster is stopped. `view` is None if no node answers.
+
+    `evidence` is None until the cluster has been ready. See NodeStatus for `condition`.
+    """
 
     state: str
+    condition: str
+    evidence: Evidence | None
     process: int | None
     bootstrap_servers: str
     services: Mapping[str, str]
@@ -52,13 +61,14 @@ def cluster_status(directory: Path) -> ClusterStatus:
     Raises ClientError.
     """
     process = process_of(directory)
-    addresses = {
-        number: "{}:{}".format(*client_address(directory, number))
-        for number in prepared_nodes(directory)
-    }
-    servers = ",".join(addresses.values())
-    view = None if process is None or not addresses else _view_of(directory, addresses)
-    nodes = tuple(_node_status(number, address, view) for number, address in addresses.items())
+    addresses = {number: client_address(directory, number) for number in prepared_nodes(directory)}
+    servers = {number: f"{host}:{port}" for number, (host, port) in addresses.items()}
+    evidence, view = None, None
+    if process is not None and addresses:
+        evidence, view = _look(directory, addresses)
+    nodes = tuple(
+        _node_status(number, server, view, evidence) for number, server in servers.items()
+    )
     if process is None:
         state = STOPPED
     elif nodes and all(node.state == READY for node in nodes):
@@ -68,8 +78,10 @@ def cluster_status(directory: Path) -> ClusterStatus:
     services = {} if process is None else services_of(directory)
     return ClusterStatus(
         state=state,
+        condition=_condition_of(evidence) if state == STARTING else state,
+        evidence=evidence,
         process=process,
-        bootstrap_servers=servers,
+        bootstrap_servers=",".join(servers.values()),
         services=services,
         nodes=nodes,
         view=view,
@@ -82,33 +94,38 @@ def admin_config(directory: Path) -> Path | None:
     return login if login.exists() else None
 
 
-def _view_of(directory: Path, addresses: Mapping[int, str]) -> ClusterView | None:
-    """Ask the nodes for the state of the cluster. Return None if none of them answers."""
-    config = admin_config(directory)
-    servers = ",".join(addresses.values())
-    try:
-        with Brokers(Session(servers, timeout_s=REQUEST_TIMEOUT_S, config=config)) as brokers:
-            view, _ = look(brokers)
-            view = replace(view, archive_warning=ArchiveWatch().warning(brokers))
-    except ClientError:
-        return None
-    # The metadata may still list a broker whose process has ended, so ask each local one.
-    live = [
-        node for node in view.brokers if node not in addresses or answers(addresses[node], config)
-    ]
-    return replace(view, brokers=frozenset(live))
+def _look(
+    directory: Path, addresses: Mapping[int, tuple[str, int]]
+) -> tuple[Evidence | None, ClusterView | None]:
+    """Ask the nodes for the state of the cluster. See ClusterStatus."""
+    is_starting = not has_been_ready(directory)
+    view = None
+    with witness_of(addresses, admin_config(directory)) as witness:
+        evidence = witness.look() if is_starting else witness.settled_look()
+        with suppress(ClientError):
+            view, _ = view_of(witness, evidence)
+            if evidence.has_quorum:
+                view = replace(view, archive_warning=ArchiveWatch().warning(witness.brokers))
+    return None if is_starting else evidence, view
 
 
-def _node_status(number: int, address: str, view: ClusterView | None) -> NodeStatus:
-    if view is None:
-        return NodeStatus(
-            node=number, address=address, state=STOPPED, quorum="-", leads=0, in_sync=0
-        )
+def _condition_of(evidence: Evidence | None) -> str:
+    """Return the condition of a running cluster that is not ready."""
+    if evidence is None:
+        return STARTING
+    return DEGRADED if evidence.has_quorum else NO_QUORUM
+
+
+def _node_status(
+    number: int, address: str, view: ClusterView | None, evidence: Evidence | None
+) -> NodeStatus:
+    state = STOPPED if view is None else READY if number in view.brokers else STARTING
     return NodeStatus(
         node=number,
         address=address,
-        state=READY if number in view.brokers else STARTING,
-        quorum=view.role_of(number),
-        leads=view.leads.get(number, 0),
-        in_sync=view.in_sync.get(number, 0),
+        state=state,
+        condition=state if evidence is None else evidence.condition_of(number),
+        quorum="-" if view is None else view.role_of(number),
+        leads=0 if view is None else view.leads.get(number, 0),
+        in_sync=0 if view is None else view.in_sync.get(number, 0),
     )

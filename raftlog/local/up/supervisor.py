@@ -114,6 +114,8 @@ class Supervisor:
     nodes: list[NodeProcess]
     clock: Callable[[], float] = time.monotonic
     silence_s_max: float = math.inf  # A node that has not reported for this long is killed.
+    # Another thread calls this with a node's id at the moment when its process ends.
+    on_end: Callable[[int], None] = lambda _node_id: None
 
     def start(self) -> None:
         for node in self.nodes:
@@ -123,7 +125,7 @@ class Supervisor:
         node.start(now_s=self.clock())
         if node.reporting_command:
             assert node.process is not None
-            node.reports.follow(node.process, self.clock)
+            node.reports.follow(node.process, self.clock, lambda: self.on_end(node.node_id))
 
     def tick(self) -> list[Event]:
         """Check for crashes, and restart nodes after a pause. Returns what happened."""

@@ -39,11 +39,11 @@ from raftlog.text.shell import shell_command
 from .cluster_files import ClusterFiles, prepare_cluster
 from .first_start import READY_S_MAX, FirstStart
 from .last_uploads import LastUploads
-from .running import RESTORE_FOLDER, lack_of_room, locked, process_of
+from .running import RESTORE_FOLDER, lack_of_room, locked, mark_ready, process_of
 from .side_services import SideServices, without_keys
 from .supervisor import NodeProcess, NodeState, Supervisor
 from .up_options import UpOptions
-from .up_watch import ClusterView, Watch
+from .up_watch import ClusterView, News, Watch
 
 TICK_S: Final = 0.05  # While the cluster or a node starts.
 IDLE_TICK_S: Final = 0.5
@@ -87,8 +87,11 @@ class Observer:
     def event(self, kind: str, text: str, *, node: int | None = None) -> None:
         """Something happened to one node or to all."""
 
+    def tell(self, news: News) -> None:
+        """Take new events of the metadata log, and notes on failovers and outages."""
+
     def show(self, view: ClusterView | None) -> None:
-        """Take the state of the cluster, which is None while no broker answers.
+        """Take the state of the cluster, which is None until a broker has answered.
 
         It is called at least twice a second.
         """
@@ -104,10 +107,13 @@ class Stop:
 
     def request(self) -> None:
         self.requests_s.append(time.monotonic())
+        self.wake()
+
+    def wake(self) -> None:
         self._wakeups.put(None)
 
     def sleep(self, seconds: float) -> None:
-        """Wait for this time, or until the next request."""
+        """Wait for this time, or until the next request or `wake`."""
         with contextlib.suppress(queue.Empty):
             self._wakeups.get(timeout=seconds)
 
@@ -177,6 +183,12 @@ def run_cluster(cluster: OpenCluster, observer: Observer, stop: Stop) -> None:
         config=None if files.protection is None else files.protection.admin_config,
         is_live=observer.is_live,
     )
+
+    def on_end(node_id: int) -> None:
+        watch.note_end(node_id)
+        stop.wake()
+
+    supervisor.on_end = on_end
     has_new_nodes = not files.is_new and options.nodes is not None
     side_services = SideServices(
         options.directory,
@@ -238,6 +250,7 @@ def _supervise(
             observer.event("archive", f"warning: {archive_warning}")
         if is_complete and not is_ready:
             is_ready = True
+            mark_ready(cluster.options.directory)
             servers = ",".join(node.address for node in cluster.supervisor.nodes)
             services = side_services.start(servers, watch.config)
             if service_manager.is_listening():
@@ -265,6 +278,8 @@ def _supervise(
             observer.event("starting", f"not ready yet; this says if something is wrong: {doctor}")
         for kind, text in side_services.tick():
             observer.event(kind, text)
+        while watch.news:
+            observer.tell(watch.news.popleft())
         observer.show(watch.view)
         stop.sleep(idle_s if is_ready and is_complete else TICK_S)
 

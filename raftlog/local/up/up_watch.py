@@ -9,19 +9,26 @@ from collections import Counter, deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from raftlog.admin.evidence import READY, Evidence
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 from raftlog.local.files.durability import FLUSH, is_durable
+from raftlog.system.clocks import wall_ms
 
 from .archive_watch import ArchiveWatch
 
 if TYPE_CHECKING:
+    from raftlog.admin.failovers import Note
+    from raftlog.admin.live_history import LiveHistory
+    from raftlog.admin.witness import Witness
     from raftlog.client.brokers import Brokers
+    from raftlog.protocol.history import ClusterEvent
 
 REQUEST_TIMEOUT_S: Final = 2.0
 STARTING_PAUSE_S: Final = 0.05
+FAILING_PAUSE_S: Final = 0.25  # While a node is not ready.
 PAUSE_S: Final = 1.0
 IDLE_PAUSE_S: Final = 5.0  # For a healthy cluster that nobody looks at.
 # With more partitions, the message rate is not shown, because it needs all end offsets.
@@ -30,9 +37,13 @@ COUNTED_PARTITIONS_MAX: Final = 200
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
-    """The state of the cluster, as one of its brokers answered."""
+    """The state of the cluster, as one of its brokers answered.
 
-    brokers: frozenset[int] = frozenset()
+    `evidence` says whether the counts can be believed.
+    """
+
+    brokers: frozenset[int] = frozenset()  # Those that are ready.
+    evidence: Evidence = field(default_factory=lambda: Evidence(time_ms=0))
     controller: int | None = None
     voters: frozenset[int] = frozenset()
     topics: int = 0
@@ -51,8 +62,15 @@ class ClusterView:
         return "voter" if not self.voters or node_id in self.voters else "-"
 
 
+class News(NamedTuple):
+    """What has happened since the last news."""
+
+    events: list[ClusterEvent]
+    notes: list[Note]
+
+
 class Watch:
-    """Keeps `view` up to date until `close`. It is None while no broker answers."""
+    """Keeps `view` up to date until `close`, and appends to `news` once the cluster is ready."""
 
     def __init__(
         self,
@@ -62,7 +80,8 @@ class Watch:
         is_live: bool = False,
     ) -> None:
         """`config` has the client properties for a cluster that needs a login."""
-        self.view: ClusterView | None = None
+        self.view: ClusterView | None = None  # None until a broker has answered.
+        self.news: deque[News] = deque()
         # What the brokers said when all were first ready. None if they did not answer.
         self.is_durable: bool | None = None
         self.addresses = addresses
@@ -70,7 +89,10 @@ class Watch:
         self._is_live = is_live
         self._due = threading.Event()
         self._archive = ArchiveWatch()
-        self._answered: set[int] = set()
+        self._exits: deque[tuple[int, int]] = deque()  # The id of a node, and when it has ended.
+        self._history: LiveHistory | None = None
+        self._was_ready = False
+        self._told: set[Note] = set()
         # The time of the last poll, and the sum of all end offsets at that time.
         self._ends: tuple[float, int] | None = None
         self._stop = threading.Event()
@@ -86,49 +108,87 @@ class Watch:
     def look_now(self) -> None:
         self._due.set()
 
+    def note_end(self, node_id: int) -> None:
+        """Note that the process of a node has ended at this moment."""
+        self._exits.append((node_id, wall_ms()))
+        if (view := self.view) is not None:
+            self.view = replace(view, brokers=view.brokers - {node_id})
+        self.look_now()
+
     def _run(self) -> None:
-        from raftlog.client.brokers import Brokers
-        from raftlog.client.session import Session
+        with witness_of(self.addresses, self.config) as witness:
+            while not self._stop.is_set():
+                self._due.clear()
+                self._note_exits(witness)
+                self._look(witness)
+                self._note_exits(witness)
+                has_news = self._read_news(witness)
+                pause_s = self._pause_s(has_news=has_news)
+                # In a healthy cluster, each change of the view begins with a commit.
+                while not self._due.wait(pause_s):
+                    if pause_s != IDLE_PAUSE_S or not self._is_still_idle(witness):
+                        break
 
-        servers = deque(f"{host}:{port}" for host, port in self.addresses.values())
-        was_complete = False
-        while not self._stop.is_set():
-            with (
-                Brokers(
-                    Session(",".join(servers), timeout_s=REQUEST_TIMEOUT_S, config=self.config)
-                ) as brokers,
-                contextlib.suppress(ClientError),
-            ):
-                while not self._stop.is_set():
-                    view, metadata = look(brokers)
-                    view = replace(
-                        view, brokers=frozenset(filter(self._has_answered, view.brokers))
-                    )
-                    if view.brokers >= set(self.addresses):
-                        if not was_complete:
-                            was_complete = True
-                            self.is_durable = are_durable(brokers, self.addresses)
-                        view = replace(view, archive_warning=self._archive.warning(brokers))
-                        if self._is_live:
-                            view = self._with_rate(view, brokers, metadata)
-                    self.view = view
-                    self._due.wait(self._pause_s(view))
-                    self._due.clear()
-            self.view = None
-            servers.rotate(-1)  # The first one may accept connections without answering.
+    def _note_exits(self, witness: Witness) -> None:
+        while self._exits:
+            node_id, time_ms = self._exits.popleft()
+            witness.note_alive(node_id, time_ms=time_ms)
 
-    def _pause_s(self, view: ClusterView) -> float:
-        if not view.brokers >= set(self.addresses):
+    def _is_still_idle(self, witness: Witness) -> bool:
+        if self.view is None or not witness.is_unchanged():
+            return False
+        return self._archive.warning(witness.brokers) == self.view.archive_warning
+
+    def _look(self, witness: Witness) -> None:
+        evidence = witness.look()
+        brokers = witness.brokers
+        try:
+            view, metadata = view_of(witness, evidence)
+        except ClientError:
+            if self.view is not None:
+                self.view = replace(
+                    self.view,
+                    brokers=frozenset(),
+                    evidence=evidence,
+                    controller=evidence.controller,
+                    messages_per_s=None,
+                )
+            return
+        if view.brokers >= set(self.addresses):
+            if not self._was_ready:
+                self._was_ready = True
+                witness.forget_absences()
+                self.is_durable = are_durable(brokers, self.addresses)
+            view = replace(view, archive_warning=self._archive.warning(brokers))
+            if self._is_live:
+                with contextlib.suppress(ClientError):
+                    view = self._with_rate(view, brokers, metadata)
+        self.view = view
+
+    def _read_news(self, witness: Witness) -> bool:
+        """Return True if there are any. The start does not wait for this module or its requests."""
+        if not self._was_ready or self.view is None or self._stop.is_set():
+            return False
+        from raftlog.admin.live_history import LiveHistory
+
+        self._history = self._history or LiveHistory(witness, only_new=True)
+        evidence = self.view.evidence
+        events = self._history.read(gathers=True) if evidence.answering else []
+        notes = self._history.notes(now_ms=evidence.time_ms)
+        new = [note for note in notes if note not in self._told]
+        self._told = set(notes)
+        if events or new:
+            self.news.append(News(events, new))
+        return bool(events or new)
+
+    def _pause_s(self, *, has_news: bool) -> float:
+        view = self.view
+        if view is None or not self._was_ready:
             return STARTING_PAUSE_S
-        is_healthy = view.controller is not None and not (view.under_replicated or view.leaderless)
-        return IDLE_PAUSE_S if is_healthy and not self._is_live else PAUSE_S
-
-    def _has_answered(self, node_id: int) -> bool:
-        if node_id in self.addresses and node_id not in self._answered:
-            if not answers("{}:{}".format(*self.addresses[node_id]), self.config):
-                return False
-            self._answered.add(node_id)
-        return True
+        if not view.brokers >= set(self.addresses):
+            return FAILING_PAUSE_S
+        is_calm = not (has_news or view.under_replicated or view.leaderless)
+        return IDLE_PAUSE_S if is_calm and not self._is_live else PAUSE_S
 
     def _with_rate(self, view: ClusterView, brokers: Brokers, metadata: Any) -> ClusterView:
         """Add the records per second since the last request."""
@@ -168,25 +228,32 @@ def are_durable(brokers: Brokers, node_ids: Iterable[int]) -> bool | None:
     return all(is_durable({each.name: each.value for each in configs}) for configs in found)
 
 
-def look(brokers: Brokers) -> tuple[ClusterView, Any]:
-    """Ask one of the brokers for the state of the cluster.
+def witness_of(addresses: Mapping[int, tuple[str, int]], config: Path | None) -> Witness:
+    """Return a witness for the nodes at these addresses."""
+    from raftlog.admin.witness import Witness
+    from raftlog.client.session import Session
 
-    Returns its Metadata response, too. Raises ClientError.
-    """
-    from raftlog.admin.queries.quorum import describe_quorum
+    servers = ",".join(f"{host}:{port}" for host, port in addresses.values())
+    session = Session(servers, timeout_s=REQUEST_TIMEOUT_S, config=config)
+    return Witness(session, addresses, patience_s=REQUEST_TIMEOUT_S)
+
+
+def view_of(witness: Witness, evidence: Evidence) -> tuple[ClusterView, Any]:
+    """Return the state of the cluster after a look, and its Metadata. Raises ClientError."""
     from raftlog.admin.queries.reassignments import count_added
 
-    metadata = brokers.metadata()
-    controller = None
-    voters = frozenset[int]()
-    with contextlib.suppress(ClientError):
-        quorum = describe_quorum(brokers.client())
-        if quorum.leader_id != -1:
-            controller = quorum.leader_id
-        voters = frozenset(voter.replica_id for voter in quorum.current_voters)
-    added = count_added(brokers, metadata.topics)
-    view = summarise(metadata, controller=controller, added=added, voters=voters)
-    return view, metadata
+    if not evidence.answering:
+        raise ClientError("no node answers")
+    metadata = witness.brokers.metadata()
+    voters = () if evidence.quorum is None else evidence.quorum.current_voters
+    view = summarise(
+        metadata,
+        controller=evidence.controller,
+        added=count_added(witness.brokers, metadata.topics) if evidence.has_quorum else {},
+        voters=frozenset(voter.replica_id for voter in voters),
+    )
+    ready = frozenset(node for node in view.brokers if evidence.condition_of(node) == READY)
+    return replace(view, brokers=ready, evidence=evidence), metadata
 
 
 def summarise(
@@ -217,16 +284,3 @@ def summarise(
         leads=Counter(partition.leader_id for partition in partitions),
         in_sync=Counter(node for partition in partitions for node in partition.isr_nodes),
     )
-
-
-def answers(address: str, config: Path | None) -> bool:
-    """True if a node answers a request itself. The metadata may still list its former process."""
-    from raftlog.client.brokers import Brokers
-    from raftlog.client.session import Session
-
-    try:
-        with Brokers(Session(address, timeout_s=REQUEST_TIMEOUT_S, config=config)) as broker:
-            broker.metadata()
-    except ClientError:
-        return False
-    return True

@@ -1,0 +1,63 @@
+"""The screens of a command with --watch."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
+
+from raftlog.client.errors import Unreachable
+
+from .output import print_text, print_warning
+
+if TYPE_CHECKING:
+    from raftlog.admin.evidence import Evidence
+    from raftlog.client.brokers import Brokers
+    from raftlog.client.session import Session
+
+PAUSE_S: Final = 1.0
+CLEAR_SCREEN: Final = "\x1b[2J\x1b[H"
+
+T = TypeVar("T")
+
+
+def clear_screen() -> None:
+    if sys.stdout.isatty():
+        sys.stdout.write(CLEAR_SCREEN)
+        sys.stdout.flush()
+
+
+def watch_cluster(
+    session: Session,
+    ask: Callable[[Brokers, Evidence], T | None],
+    show: Callable[[T], None],
+    *,
+    as_json: bool,
+) -> NoReturn:
+    """Show what `ask` returns, and what is wrong with the nodes, until Ctrl-C.
+
+    Raises ClientError. An outage ends the command only if the cluster has never answered.
+    """
+    from raftlog.admin.witness import Witness
+
+    with Witness(session) as witness:
+        while True:
+            evidence = witness.look()
+            problem = evidence.problem
+            found = None
+            try:
+                found = ask(witness.brokers, evidence) if evidence.answering else None
+            except Unreachable as error:
+                problem = problem or str(error)
+            if not as_json:
+                clear_screen()
+                print_text(f"{time.strftime('%H:%M:%S')} {problem or ''}".rstrip())
+            elif problem is not None:
+                print_warning(f"warning: {problem}")
+            if found is not None:
+                show(found)
+            if not (as_json or sys.stdout.isatty()):
+                print_text()
+            sys.stdout.flush()
+            time.sleep(PAUSE_S)

@@ -1,0 +1,150 @@
+"""PURE. Sums up failures: which node was lost, who took over, and how long that took.
+
+The metadata log has the end of a failover. Only a witness knows when the node stopped working.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from raftlog.protocol.history import ClusterEvent, Kind, Why
+from raftlog.text.display import counted, duration_text
+
+from .evidence import CUT_OFF, NO_QUORUM, SILENT, Absence, nodes_text
+
+TOGETHER_MS: Final = 15_000  # An election and a fencing within this time are one failover.
+NOTED_MS_MIN: Final = 2000  # A shorter absence, such as a restart, gets no note.
+FAILOVER: Final = "failover"
+OUTAGE: Final = "outage"
+
+_BEGINNINGS: Final = {
+    SILENT: "node {node} does not answer",
+    CUT_OFF: "node {node} runs, but is cut off from the active controller",
+    NO_QUORUM: "no quorum: no leader can be replaced, and writes that need an absent node wait",
+}
+_ENDS: Final = {
+    SILENT: "node {node} answers again, after {length}",
+    CUT_OFF: "node {node} is no longer cut off, after {length}",
+    NO_QUORUM: "the quorum is back, after {length}",
+}
+
+
+class Note(NamedTuple):
+    """A sentence that is not in the metadata log. `kind` is FAILOVER or OUTAGE."""
+
+    time_ms: int
+    kind: str
+    node: int | None
+    text: str
+
+
+@dataclass(slots=True)
+class Failover:
+    """What followed when a node was fenced, or restarted without a shutdown."""
+
+    node: int
+    first_ms: int  # The times of its first and last events.
+    last_ms: int
+    election: ClusterEvent | None = None  # If the node was the active controller.
+    led: int = 0
+    followed: int = 0
+    successors: set[int] = field(default_factory=set)
+    leaderless: set[tuple[str | None, int | None]] = field(default_factory=set)
+
+    def note(self, *, failed_ms: int | None) -> Note:
+        """`failed_ms` is when the node last worked, or None if nobody has watched that."""
+        if failed_ms is not None:
+            pause = f"for up to {_length_text(self.last_ms - failed_ms)}"
+        else:
+            pause = "since its failure, whose time is not in the log"
+        parts = []
+        if self.election is not None:
+            parts.append(f"node {self.election.node} took over as the active controller")
+        if moved := self.led - len(self.leaderless):
+            partitions = counted(moved, "partition")
+            if self.successors == {self.node}:
+                parts.append(f"{partitions} had no leader {pause}, until it returned")
+            else:
+                successors = nodes_text(self.successors)
+                parts.append(
+                    f"{successors} took over {partitions} that had no working leader {pause}"
+                )
+        elif self.followed:
+            parts.append(f"acks=all waited for it in {counted(self.followed, 'partition')} {pause}")
+        if self.leaderless:
+            parts.append(f"no leader is left for {counted(len(self.leaderless), 'partition')}")
+        text = f"node {self.node} was lost: {'; '.join(parts)}"
+        return Note(self.last_ms, FAILOVER, self.node, text)
+
+
+def failovers_of(events: Iterable[ClusterEvent], controllers: Mapping[int, int]) -> list[Failover]:
+    """Return the failovers that have moved something. `controllers` has earlier terms' leaders."""
+    leaders = dict(controllers)
+    found: list[Failover] = []
+    current: dict[int, Failover] = {}
+    deposed: dict[int, ClusterEvent] = {}  # The election that has replaced each controller.
+    waiting: dict[tuple[str | None, int | None], Failover] = {}
+
+    def failover_of(node: int, event: ClusterEvent) -> Failover:
+        if node not in current or event.time_ms - current[node].last_ms > TOGETHER_MS:
+            current[node] = Failover(node, event.time_ms, event.time_ms)
+            found.append(current[node])
+            election = deposed.pop(node, None)
+            if election is not None and event.time_ms - election.time_ms <= TOGETHER_MS:
+                current[node].election = election
+        return current[node]
+
+    for event in events:
+        key = event.topic, event.partition
+        if event.kind == Kind.LEADER and event.leader is not None and key in waiting:
+            failover = waiting.pop(key)
+            failover.leaderless.discard(key)
+            failover.successors.add(event.leader)
+            failover.last_ms = event.time_ms
+        elif event.node is None:
+            continue
+        elif event.kind == Kind.CONTROLLER and event.term is not None:
+            former = leaders.get(max((term for term in leaders if term < event.term), default=-1))
+            leaders[event.term] = event.node
+            if former is not None and former != event.node:
+                deposed[former] = event
+        elif event.kind == Kind.UNFENCED:
+            current.pop(event.node, None)
+        elif event.kind == Kind.FENCED and event.cause is None:
+            failover_of(event.node, event)
+        elif event.cause in (Why.FENCED, Why.RESTARTED):
+            failover = failover_of(event.node, event)
+            failover.last_ms = event.time_ms
+            if event.kind != Kind.LEADER:
+                failover.followed += 1
+                continue
+            failover.led += 1
+            if event.leader is None:
+                failover.leaderless.add(key)
+                waiting[key] = failover
+            else:
+                failover.successors.add(event.leader)
+    return [each for each in found if each.election or each.led or each.followed]
+
+
+def absence_notes(absences: Iterable[Absence], *, now_ms: int) -> Iterator[Note]:
+    """Yield a note for the beginning of each absence, and one for its end."""
+    for absence in absences:
+        if (absence.until_ms or now_ms) - absence.since_ms < NOTED_MS_MIN:
+            continue
+        text = _BEGINNINGS[absence.condition].format(node=absence.node)
+        yield Note(absence.since_ms, OUTAGE, absence.node, text)
+        if absence.until_ms is not None:
+            length = absence.length_text(now_ms=now_ms)
+            text = _ENDS[absence.condition].format(node=absence.node, length=length)
+            yield Note(absence.until_ms, OUTAGE, absence.node, text)
+
+
+def _length_text(length_ms: int) -> str:
+    return (
+        f"{max(length_ms, 100) / 1000:.1f}s"
+        if length_ms < 60_000
+        else duration_text(length_ms / 1000)
+    )

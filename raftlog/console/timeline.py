@@ -1,0 +1,220 @@
+"""PURE. The lanes of the cluster's timeline: the controller, and each node's leaders and ISRs.
+
+A lane counts partitions, so that a thousand of them need no more room than three.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import groupby, pairwise
+from typing import Any, Final, NamedTuple
+
+from raftlog.admin.event_text import clock_time
+from raftlog.admin.evidence import NO_QUORUM, Absence
+from raftlog.admin.queries.partitions import partitions_in
+from raftlog.protocol.history import ClusterEvent, Kind
+
+TICKS: Final = 6
+BARS_MAX: Final = 200  # The latest of one lane.
+WIDTH_PERCENT_MIN: Final = 0.25  # A failover of a few milliseconds stays visible.
+
+
+class Look(NamedTuple):
+    """The text of a bar, and its CSS class."""
+
+    text: str
+    style: str
+
+
+class Bar(NamedTuple):
+    """`left` and `width` are in percent of the timeline."""
+
+    left: float
+    width: float
+    look: Look
+    title: str
+
+
+class Lane(NamedTuple):
+    group: str  # Only the first lane of a group has it.
+    name: str
+    bars: list[Bar]
+
+
+class Step(NamedTuple):
+    """The cluster from one time on. The counters are by node; None leads the leaderless."""
+
+    time_ms: int
+    controller: tuple[int, int] | None  # Its term and its id.
+    fenced: frozenset[int]
+    leads: Counter[int | None]
+    in_sync: Counter[int]
+    hosted: Counter[int]
+
+
+class _Placement(NamedTuple):
+    leader: int | None
+    isr: Sequence[int]
+    replicas: Sequence[int]
+
+
+class _Replay:
+    """Counts the leaderships and replicas of each node while the partitions change."""
+
+    def __init__(self) -> None:
+        self.partitions: dict[tuple[str | None, int], _Placement] = {}
+        self.leads: Counter[int | None] = Counter()
+        self.in_sync: Counter[int] = Counter()
+        self.hosted: Counter[int] = Counter()
+
+    def place(self, key: tuple[str | None, int], placement: _Placement | None) -> None:
+        if (former := self.partitions.pop(key, None)) is not None:
+            self.leads[former.leader] -= 1
+            self.in_sync.subtract(former.isr)
+            self.hosted.subtract(former.replicas)
+        if placement is not None:
+            self.partitions[key] = placement
+            self.leads[placement.leader] += 1
+            self.in_sync.update(placement.isr)
+            self.hosted.update(placement.replicas)
+
+    def apply(self, event: ClusterEvent) -> None:
+        if event.partition is not None:
+            placement = _Placement(event.leader, event.isr, event.replicas)
+            self.place((event.topic, event.partition), placement)
+        elif event.kind == Kind.TOPIC_DELETED:
+            for key in [key for key in self.partitions if key[0] == event.topic]:
+                self.place(key, None)
+
+
+def steps_of(
+    events: Sequence[ClusterEvent],
+    metadata: Any,
+    *,
+    controller: tuple[int, int] | None,
+    fenced: Iterable[int],
+) -> list[Step]:
+    """Replay the events. The other arguments are the present, for what no event has changed."""
+    replay = _Replay()
+    for name, each in partitions_in(metadata.topics):
+        leader = None if each.leader_id < 0 else each.leader_id
+        replay.place(name, _Placement(leader, each.isr_nodes, each.replica_nodes))
+    down = set(fenced)
+    for event in reversed(events):
+        if event.partition is not None:
+            former = _Placement(event.former_leader, event.former_isr, event.former_replicas)
+            is_new = event.kind == Kind.PARTITION_CREATED
+            replay.place((event.topic, event.partition), None if is_new else former)
+        elif event.kind == Kind.CONTROLLER:
+            controller = None
+        elif event.node is not None and event.kind == Kind.UNFENCED:
+            down.add(event.node)
+        elif event.node is not None and event.kind == Kind.FENCED:
+            down.discard(event.node)
+
+    steps = []
+    for time_ms, together in groupby(events, key=lambda event: event.time_ms):
+        for event in together:
+            replay.apply(event)
+            if event.node is None:
+                continue
+            if event.kind == Kind.CONTROLLER:
+                controller = event.term or 0, event.node
+            elif event.kind == Kind.FENCED:
+                down.add(event.node)
+            elif event.kind == Kind.UNFENCED:
+                down.discard(event.node)
+        counts = replay.leads.copy(), replay.in_sync.copy(), replay.hosted.copy()
+        steps.append(Step(time_ms, controller, frozenset(down), *counts))
+    return steps
+
+
+class Timeline:
+    """The lanes between two times."""
+
+    def __init__(
+        self, steps: Sequence[Step], absences: Sequence[Absence], *, start_ms: int, end_ms: int
+    ) -> None:
+        self._steps = steps
+        self._absences = absences
+        self._start_ms = start_ms
+        self._end_ms = end_ms
+
+    def ticks(self) -> Mapping[float, str]:
+        """Return the times of the axis, by their positions in percent."""
+        times_ms = (
+            self._start_ms + (self._end_ms - self._start_ms) * tick // TICKS
+            for tick in range(TICKS)
+        )
+        return {self._percent(each): clock_time(each).partition(".")[0] for each in times_ms}
+
+    def lanes(self, node_ids: Iterable[int]) -> Iterator[Lane]:
+        controllers = self._bars([_controller_look(step) for step in self._steps])
+        yield Lane("Quorum", "controller", controllers + self._absence_bars(None))
+        if leaderless := self._bars([_leaderless_look(step) for step in self._steps]):
+            yield Lane("Partitions", "no leader", leaderless)
+        for node in node_ids:
+            states = self._bars([_state_look(step, node) for step in self._steps])
+            yield Lane(f"Node {node}", "state", states + self._absence_bars(node))
+            yield Lane(
+                "", "leader of", self._bars([_leads_look(each, node) for each in self._steps])
+            )
+            yield Lane("", "in ISR of", self._bars([_isr_look(each, node) for each in self._steps]))
+
+    def _bars(self, looks: Sequence[Look | None]) -> list[Bar]:
+        """Return a bar for each run of steps that look the same. Short ones are drawn last."""
+        runs = groupby(zip(self._steps, looks, strict=True), key=lambda pair: pair[1])
+        starts = [(next(run)[0].time_ms, look) for look, run in runs]
+        bars = [
+            self._bar(look, since_ms=since_ms, until_ms=until_ms)
+            for (since_ms, look), (until_ms, _) in pairwise([*starts, (self._end_ms, None)])
+            if look is not None and until_ms > self._start_ms
+        ]
+        return sorted(bars[-BARS_MAX:], key=lambda bar: -bar.width)
+
+    def _absence_bars(self, node: int | None) -> list[Bar]:
+        bars = []
+        for absence in self._absences:
+            until_ms = absence.until_ms or self._end_ms
+            if absence.node == node and until_ms > self._start_ms:
+                text = f"{absence.condition} for {absence.length_text(now_ms=self._end_ms)}"
+                look = Look(text, "absent")
+                bars.append(self._bar(look, since_ms=absence.since_ms, until_ms=until_ms))
+            elif absence.condition == NO_QUORUM and until_ms > self._start_ms:
+                look = Look("not confirmed", "idle")  # A node's own absence is drawn over it.
+                bars.insert(0, self._bar(look, since_ms=absence.since_ms, until_ms=until_ms))
+        return bars
+
+    def _bar(self, look: Look, *, since_ms: int, until_ms: int) -> Bar:
+        left = self._percent(since_ms)
+        width = max(WIDTH_PERCENT_MIN, round(self._percent(until_ms) - left, 2))
+        return Bar(left, width, look, f"{look.text}, from {clock_time(since_ms)}")
+
+    def _percent(self, time_ms: int) -> float:
+        share = (time_ms - self._start_ms) / (self._end_ms - self._start_ms)
+        return round(100 * min(1.0, max(0.0, share)), 2)
+
+
+def _controller_look(step: Step) -> Look | None:
+    if step.controller is None:
+        return None
+    term, node = step.controller
+    return Look(f"node {node}, term {term}", "strong" if node % 2 else "fine")
+
+
+def _leaderless_look(step: Step) -> Look | None:
+    return Look(f"{step.leads[None]:,}", "absent") if step.leads[None] else None
+
+
+def _state_look(step: Step, node: int) -> Look:
+    return Look("fenced", "short") if node in step.fenced else Look("", "serving")
+
+
+def _leads_look(step: Step, node: int) -> Look:
+    return Look(f"{step.leads[node]:,}", "strong" if step.leads[node] else "idle")
+
+
+def _isr_look(step: Step, node: int) -> Look:
+    in_sync, hosted = step.in_sync[node], step.hosted[node]
+    return Look(f"{in_sync:,} of {hosted:,}", "short" if in_sync < hosted else "fine")
