@@ -59,6 +59,14 @@ class Evidence:
     def controller(self) -> int | None:
         return None if self.quorum is None else int(self.quorum.leader_id)
 
+    @property
+    def commit(self) -> int | None:
+        """The high watermark of the metadata log."""
+        return None if self.quorum is None else int(self.quorum.high_watermark)
+
+    def ready_among(self, node_ids: Iterable[int]) -> frozenset[int]:
+        return frozenset(node for node in node_ids if self.condition_of(node) == READY)
+
     def condition_of(self, node_id: int) -> str:
         if node_id in self.absences:
             return self.absences[node_id].condition

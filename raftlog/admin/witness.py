@@ -105,6 +105,11 @@ class Witness:
         return self._brokers
 
     @property
+    def source(self) -> int | None:
+        """The node that `brokers` asks."""
+        return self._brokers.source
+
+    @property
     def absences(self) -> list[Absence]:
         """The absences that have ended, and those that last."""
         return [*self._ended, *self._open.values()]

@@ -21,10 +21,11 @@ WIDTH_PERCENT_MIN: Final = 0.25  # A failover of a few milliseconds stays visibl
 
 
 class Look(NamedTuple):
-    """The text of a bar, and its CSS class."""
+    """The text of a bar, its CSS class, and the text for a narrow bar."""
 
     text: str
     style: str
+    short: str = ""
 
 
 class Bar(NamedTuple):
@@ -179,7 +180,7 @@ class Timeline:
             until_ms = absence.until_ms or self._end_ms
             if absence.node == node and until_ms > self._start_ms:
                 text = f"{absence.condition} for {absence.length_text(now_ms=self._end_ms)}"
-                look = Look(text, "absent")
+                look = Look(text, "absent", absence.length_text(now_ms=self._end_ms))
                 bars.append(self._bar(look, since_ms=absence.since_ms, until_ms=until_ms))
             elif absence.condition == NO_QUORUM and until_ms > self._start_ms:
                 look = Look("not confirmed", "idle")  # A node's own absence is drawn over it.
@@ -200,7 +201,7 @@ def _controller_look(step: Step) -> Look | None:
     if step.controller is None:
         return None
     term, node = step.controller
-    return Look(f"node {node}, term {term}", "strong" if node % 2 else "fine")
+    return Look(f"node {node}, term {term}", "strong" if term % 2 else "fine", str(node))
 
 
 def _leaderless_look(step: Step) -> Look | None:
@@ -208,7 +209,7 @@ def _leaderless_look(step: Step) -> Look | None:
 
 
 def _state_look(step: Step, node: int) -> Look:
-    return Look("fenced", "short") if node in step.fenced else Look("", "serving")
+    return Look("fenced", "short") if node in step.fenced else Look("serving", "serving")
 
 
 def _leads_look(step: Step, node: int) -> Look:
@@ -217,4 +218,5 @@ def _leads_look(step: Step, node: int) -> Look:
 
 def _isr_look(step: Step, node: int) -> Look:
     in_sync, hosted = step.in_sync[node], step.hosted[node]
-    return Look(f"{in_sync:,} of {hosted:,}", "short" if in_sync < hosted else "fine")
+    style = "short" if in_sync < hosted else "fine"
+    return Look(f"{in_sync:,} of {hosted:,}", style, f"{in_sync:,}")

@@ -205,6 +205,7 @@ class LiveView(View):
         self._event_lines: list[_Line] = []
         self._other_lines: deque[_Line] = deque(maxlen=LINES_KEPT)
         self._failover: _Line | None = None  # The last one stays on the screen.
+        self._restarting: set[int] = set()  # Their new processes have not answered yet.
         self._view: ClusterView | None = None
         self._display = LiveDisplay(self._render, refresh_s=REFRESH_S)
 
@@ -231,6 +232,8 @@ class LiveView(View):
         self._display.draw(force=True)
 
     def event(self, kind: str, text: str, *, node: int | None = None) -> None:
+        if kind == "restarted" and node is not None:
+            self._restarting.add(node)
         self._other_lines.append(_Line(wall_ms(), text, "red" if kind == "died" else "dim"))
         self._display.draw(force=True)
 
@@ -249,6 +252,8 @@ class LiveView(View):
 
     def show(self, view: ClusterView | None) -> None:
         self._view = view
+        if view is not None:
+            self._restarting -= view.evidence.answering
         self._display.draw()
 
     def _render(self) -> RenderableType:
@@ -318,7 +323,7 @@ class LiveView(View):
             return READY
         if view is None or not self._ready:
             return "starting"
-        if not node.reports.has_started:
+        if node.node_id in self._restarting:
             return NodeState.WAITING.value
         condition = view.evidence.condition_of(node.node_id)
         # The node has failed after the last look. The line below the table has the durations.

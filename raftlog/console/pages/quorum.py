@@ -27,6 +27,7 @@ from ..timeline import Step, Timeline, steps_of
 
 TAB: Final = ("Cluster", "/cluster")
 SPANS_S: Final = {"1m": 60, "5m": 300, "30m": 1800, "6h": 21_600, "7d": 604_800}
+BROKEN: Final = "broken"
 LINES_SHOWN: Final = 100
 NOTES_SHOWN: Final = 4
 NODES_DRAWN_MAX: Final = 12
@@ -138,12 +139,14 @@ class Painter:
 
 def link_between(node: int, other: int, evidence: Evidence, report: HealthReport | None) -> Link:
     """Return whether `node`, whose health report this is, reaches `other`."""
+    if evidence.condition_of(other) == SILENT:  # Its own state explains the errors of its links.
+        return Link("unknown", "muted")
     if report is not None and other in report.unreachable_leaders:
-        return Link("broken", "bad", report.unreachable_leaders[other])
+        return Link(BROKEN, "bad", report.unreachable_leaders[other])
     conditions = {evidence.condition_of(node), evidence.condition_of(other)}
     if CUT_OFF in conditions and evidence.controller in (node, other):
-        return Link("broken", "bad", "The node does not reach the active controller")
-    if report is None or SILENT in conditions:
+        return Link(BROKEN, "bad", "The node does not reach the active controller")
+    if report is None:
         return Link("unknown", "muted")
     return Link("yes", "good", f"Node {node} reports no fault of this link")
 
@@ -169,9 +172,10 @@ async def quorum(request: Request) -> Response:
     start_ms = end_ms - 1000 * SPANS_S[span]
     timeline = Timeline(picture.steps, picture.absences, start_ms=start_ms, end_ms=end_ms)
     sentences: list[Line | Note] = [*picture.lines, *picture.notes]
+    broken = [pair for pair, link in picture.links.items() if link.text == BROKEN]
     # With many nodes, those with a problem come first.
     troubled = {note.node for note in picture.notes} | picture.evidence.absences.keys()
-    troubled |= {pair[0] for pair, link in picture.links.items() if link.style == "bad"}
+    troubled |= {node for pair in broken for node in pair}
     drawn = sorted(sorted(picture.nodes, key=lambda node: node not in troubled)[:NODES_DRAWN_MAX])
     return await render_aside(
         request,
@@ -179,6 +183,7 @@ async def quorum(request: Request) -> Response:
         picture=picture,
         evidence=picture.evidence,
         drawn=drawn,
+        broken=broken,
         span=span,
         spans=SPANS_S,
         ticks=timeline.ticks(),

@@ -14,7 +14,7 @@ from raftlog.admin.connected import connect
 from raftlog.admin.overtaking import partition_warnings
 from raftlog.admin.queries.archive import tiered_among
 from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
-from raftlog.admin.topics import TopicAdmin, TopicSummary
+from raftlog.admin.topics import TopicAdmin, TopicDescription, TopicSummary
 from raftlog.client.brokers import Brokers
 from raftlog.pipeline.owners import is_bookkeeping
 
@@ -146,11 +146,14 @@ async def partitions(request: Request) -> Response:
     name = request.path_params["topic"]
     cluster = cluster_of(request)
     evidence = await cluster.evidence()
-    # A description from before a failure or a repair is not shown after it.
-    topic = await cluster.known(
-        ("topic", name, evidence.answering, evidence.unfenced),
-        lambda brokers: connect(TopicAdmin, brokers).describe_topic(name),
-    )
+
+    def describe(brokers: Brokers) -> TopicDescription:
+        return connect(TopicAdmin, brokers).describe_topic(name)
+
+    if evidence.absences:  # Only the witness's connections skip the nodes that do not answer.
+        topic = await cluster.witnessed(("seen", name), lambda _: describe(cluster.witness.brokers))
+    else:
+        topic = await cluster.known(("topic", name), describe)
     nodes = sorted({node for row in topic.partitions for node in row.replicas})
     places = await if_possible(cluster.known(("places", name), archive.places_of, name))
     return render(

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from raftlog.admin.evidence import READY, Evidence
+from raftlog.admin.evidence import Evidence
 from raftlog.client.errors import ClientError
 from raftlog.ids import TopicPartition
 from raftlog.local.files.durability import FLUSH, is_durable
@@ -120,10 +120,11 @@ class Watch:
             while not self._stop.is_set():
                 self._due.clear()
                 self._note_exits(witness)
+                before = self.view
                 self._look(witness)
                 self._note_exits(witness)
-                has_news = self._read_news(witness)
-                pause_s = self._pause_s(has_news=has_news)
+                self._read_news(witness)
+                pause_s = self._pause_s(before)
                 # In a healthy cluster, each change of the view begins with a commit.
                 while not self._due.wait(pause_s):
                     if pause_s != IDLE_PAUSE_S or not self._is_still_idle(witness):
@@ -146,9 +147,10 @@ class Watch:
             view, metadata = view_of(witness, evidence)
         except ClientError:
             if self.view is not None:
+                others = self.view.brokers - {witness.source}
                 self.view = replace(
                     self.view,
-                    brokers=frozenset(),
+                    brokers=evidence.ready_among(others),
                     evidence=evidence,
                     controller=evidence.controller,
                     messages_per_s=None,
@@ -165,10 +167,10 @@ class Watch:
                     view = self._with_rate(view, brokers, metadata)
         self.view = view
 
-    def _read_news(self, witness: Witness) -> bool:
-        """Return True if there are any. The start does not wait for this module or its requests."""
+    def _read_news(self, witness: Witness) -> None:
+        """The start does not wait for these requests, or for the import of their module."""
         if not self._was_ready or self.view is None or self._stop.is_set():
-            return False
+            return
         from raftlog.admin.live_history import LiveHistory
 
         self._history = self._history or LiveHistory(witness, only_new=True)
@@ -179,15 +181,16 @@ class Watch:
         self._told = set(notes)
         if events or new:
             self.news.append(News(events, new))
-        return bool(events or new)
 
-    def _pause_s(self, *, has_news: bool) -> float:
+    def _pause_s(self, before: ClusterView | None) -> float:
         view = self.view
         if view is None or not self._was_ready:
             return STARTING_PAUSE_S
         if not view.brokers >= set(self.addresses):
             return FAILING_PAUSE_S
-        is_calm = not (has_news or view.under_replicated or view.leaderless)
+        # After a commit, look once more. The node that was asked may not have applied it yet.
+        is_settled = before is not None and before.evidence.commit == view.evidence.commit
+        is_calm = is_settled and not (view.under_replicated or view.leaderless)
         return IDLE_PAUSE_S if is_calm and not self._is_live else PAUSE_S
 
     def _with_rate(self, view: ClusterView, brokers: Brokers, metadata: Any) -> ClusterView:
@@ -252,8 +255,7 @@ def view_of(witness: Witness, evidence: Evidence) -> tuple[ClusterView, Any]:
         added=count_added(witness.brokers, metadata.topics) if evidence.has_quorum else {},
         voters=frozenset(voter.replica_id for voter in voters),
     )
-    ready = frozenset(node for node in view.brokers if evidence.condition_of(node) == READY)
-    return replace(view, brokers=ready, evidence=evidence), metadata
+    return replace(view, brokers=evidence.ready_among(view.brokers), evidence=evidence), metadata
 
 
 def summarise(

@@ -9,10 +9,9 @@ from unittest import mock
 import pytest
 from raftlog_cli.main import run
 
-from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.local.files.node_files import config_of
-from raftlog.local.up import running, side_services, status, up_watch
+from raftlog.local.up import running, side_services
 from raftlog.local.up.running import LOCK_FILE, RUNNING_FILE, locked, stop_cluster
 from raftlog.storage.disk.files import OsFiles, is_locked
 from tests.waiting import eventually
@@ -71,38 +70,11 @@ def test_a_look_at_the_lock_is_not_taken_for_a_running_up(tmp_path: Path) -> Non
             pass
 
 
-def test_status_does_not_call_a_node_ready_that_is_only_listed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(
-        status, "look", lambda _: (up_watch.ClusterView(brokers=frozenset({1, 2})), None)
-    )
-    monkeypatch.setattr(status, "answers", lambda address, _: address.endswith(":1"))
-    assert status._view_of(tmp_path, {1: "127.0.0.1:1", 2: "127.0.0.1:2"}).brokers == {1}
-
-
-def test_a_node_that_is_only_listed_is_not_ready(monkeypatch: pytest.MonkeyPatch) -> None:
-    silent = {"127.0.0.1:2"}
-
-    def metadata(brokers: Brokers) -> None:
-        if brokers.session.bootstrap_servers in silent:
-            raise Unreachable("it is loading")
-
-    monkeypatch.setattr(Brokers, "metadata", metadata)
-    monkeypatch.setattr(
-        up_watch, "look", lambda _: (up_watch.ClusterView(brokers=frozenset({1, 2})), None)
-    )
-    monkeypatch.setattr(up_watch.Watch, "_with_rate", lambda _, view, *__: view)
-    monkeypatch.setattr(up_watch.ArchiveWatch, "warning", lambda *_: None)
-    monkeypatch.setattr(up_watch, "are_durable", lambda *_: None)
-    watch = up_watch.Watch({1: ("127.0.0.1", 1), 2: ("127.0.0.1", 2)})
-    watch.start()
-    try:
-        assert eventually(lambda: watch.view).brokers == {1}
-        silent.clear()
-        eventually(lambda: watch.view.brokers == {1, 2})
-    finally:
-        watch.close()
+def test_the_mark_of_a_killed_up_does_not_end_the_next_start(tmp_path: Path) -> None:
+    running.mark_ready(tmp_path)
+    assert running.has_been_ready(tmp_path)
+    with locked(tmp_path):
+        assert not running.has_been_ready(tmp_path)
 
 
 def test_a_registry_that_could_not_start_is_tried_again(

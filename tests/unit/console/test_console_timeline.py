@@ -1,0 +1,69 @@
+"""The summaries of failovers, and the lanes of the timeline."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from raftlog.admin.failovers import failovers_of
+from raftlog.console.timeline import Timeline, steps_of
+from raftlog.protocol.history import ClusterEvent, Kind, Why
+
+
+def moved(number: int, *, time_ms: int, leader: int | None, former: int | None) -> ClusterEvent:
+    is_failure = former is not None
+    return ClusterEvent(
+        9,
+        time_ms,
+        Kind.LEADER,
+        node=former,
+        cause=Why.FENCED if is_failure else None,
+        topic="t",
+        partition=number,
+        leader=leader,
+        isr=() if leader is None else (leader,),
+        replicas=(1, 2),
+        former_leader=former,
+        former_isr=(1, 2) if is_failure else (),
+        former_replicas=(1, 2),
+    )
+
+
+FAILOVER = [
+    ClusterEvent(7, 10_100, Kind.CONTROLLER, node=2, term=5),
+    ClusterEvent(9, 10_300, Kind.FENCED, node=1),
+    *(moved(number, time_ms=10_300, leader=2, former=1) for number in range(1000)),
+]
+
+
+def test_a_failover_says_who_failed_who_took_over_and_for_how_long() -> None:
+    (failover,) = failovers_of(FAILOVER, {4: 1})
+    assert failover.note(failed_ms=10_000).text == (
+        "node 1 was lost: node 2 took over as the active controller; "
+        "node 2 took over 1,000 partitions that had no working leader for up to 0.3s"
+    )
+    assert "not in the log" in failover.note(failed_ms=None).text
+
+
+def test_a_pause_lasts_until_the_last_partition_has_a_leader() -> None:
+    events = [moved(0, time_ms=10_300, leader=None, former=1)]
+    (failover,) = failovers_of(events, {})
+    assert failover.note(failed_ms=10_000).text.endswith("no leader is left for 1 partition")
+
+    (failover,) = failovers_of([*events, moved(0, time_ms=50_000, leader=1, former=None)], {})
+    assert failover.note(failed_ms=10_000).text.endswith("for up to 40.0s, until it returned")
+
+
+def test_the_lanes_count_what_the_events_have_changed_and_what_they_have_not() -> None:
+    calm = SimpleNamespace(partition_index=0, leader_id=2, isr_nodes=[2], replica_nodes=[2])
+    metadata = SimpleNamespace(topics=[SimpleNamespace(name="calm", partitions=[calm])])
+    steps = steps_of(FAILOVER, metadata, controller=(5, 2), fenced={1})
+    lanes = Timeline(steps, [], start_ms=10_000, end_ms=11_000).lanes([1, 2])
+    assert [[bar.look.text for bar in sorted(lane.bars)] for lane in lanes] == [
+        ["node 2, term 5"],
+        ["serving", "fenced"],
+        ["1,000", "0"],
+        ["1,000 of 1,000", "0 of 1,000"],
+        ["serving"],
+        ["1", "1,001"],
+        ["1,001 of 1,001"],
+    ]
