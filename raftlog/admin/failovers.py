@@ -129,6 +129,29 @@ def failovers_of(events: Iterable[ClusterEvent], controllers: Mapping[int, int])
     return [each for each in found if each.election or each.led or each.followed]
 
 
+def link_note(ends: frozenset[int], events: Iterable[ClusterEvent], *, since_ms: int) -> Note:
+    """Sum up what has changed at two nodes just after the link between them fell silent."""
+    changes = [
+        event
+        for event in events
+        if 0 <= event.time_ms - since_ms <= TOGETHER_MS
+        and event.cause is None
+        and event.former_leader in ends
+        and (event.kind == Kind.LEADER or ends & (set(event.former_isr) - set(event.isr)))
+    ]
+    parts = []
+    moved = [each.leader for each in changes if each.kind == Kind.LEADER]
+    if successors := [node for node in moved if node is not None]:
+        partitions = counted(len(successors), "partition")
+        parts.append(f"{nodes_text(set(successors))} took over {partitions}")
+    if changes:
+        partitions = counted(len({(each.topic, each.partition) for each in changes}), "partition")
+        length = _length_text(changes[-1].time_ms - since_ms)
+        parts.append(f"acks=all waited in {partitions} for up to {length}")
+    text = f"the link between {nodes_text(ends)} broke"
+    return Note(since_ms, FAILOVER, min(ends), f"{text}: {'; '.join(parts)}" if parts else text)
+
+
 def absence_notes(absences: Iterable[Absence], *, now_ms: int) -> Iterator[Note]:
     """Yield a note for the beginning of each absence, and one for its end."""
     for absence in absences:

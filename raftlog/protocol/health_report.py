@@ -58,6 +58,8 @@ class HealthReport(JsonReport, frozen=True):
     full_directories: tuple[str, ...] = ()  # Producers are refused there.
     # The free inodes of each log directory that has fewer than FEW_INODES.
     few_inodes: dict[str, int] = msgspec.field(default_factory=dict)
+    # For how long each broken link to another broker has been silent. Empty up to 0.6.0.
+    link_silences_ms: dict[int, int] = msgspec.field(default_factory=dict)
 
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]
@@ -74,6 +76,7 @@ class HealthReport(JsonReport, frozen=True):
         short = msgspec.structs.replace(
             self,
             unreachable_leaders=errors,
+            link_silences_ms=dict(sorted(self.link_silences_ms.items())[:LEADERS_MAX]),
             uncleanable=self.uncleanable[:UNCLEANABLE_MAX],
             queues=tuple(queues[: sum(size <= QUEUES_BYTES_MAX for size in sizes)]),
         )

@@ -340,6 +340,7 @@ class BrokerRole:
         return replace(
             report,
             unreachable_leaders={**self._links.unreachable(), **report.unreachable_leaders},
+            link_silences_ms=self._links.silences_ms(),
             queues=self.share_groups.reports(),
         )
 

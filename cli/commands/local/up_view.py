@@ -130,7 +130,8 @@ class View(Observer):
     def tell(self, news: News) -> None:
         from raftlog.admin.event_text import clock_time, lines_of
 
-        lines = [_Line(each.time_ms, each.text) for each in (*lines_of(news.events), *news.notes)]
+        lines = [_Line(line.time_ms, line.text) for line in lines_of(news.events)]
+        lines += (_Line(note.time_ms, note.text) for note in news.notes)
         with _printing():
             for line in sorted(lines, key=lambda line: line.time_ms):
                 print_text(f"{clock_time(line.time_ms)} {line.text}")
@@ -318,7 +319,7 @@ class LiveView(View):
     def _state_of(self, node: NodeProcess) -> str:
         view = self._view
         if node.state is not NodeState.RUNNING:
-            return node.state.value
+            return str(node.state.value)
         if view is not None and node.node_id in view.brokers:
             return READY
         if view is None or not self._ready:

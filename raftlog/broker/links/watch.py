@@ -82,6 +82,11 @@ class LinkWatch:
         """Return the brokers to which the link is broken, each with the last error."""
         return self._broken
 
+    def silences_ms(self) -> dict[NodeId, int]:
+        """Return for how long each broken link has been silent."""
+        links = self._links.by_peer
+        return {peer: link.silent_ms for peer, link in links.items() if link.is_broken}
+
     async def _run(self) -> None:
         is_healthy = False
         while True:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import permutations
 from typing import Final, NamedTuple
 
 from starlette.requests import Request
@@ -13,7 +14,7 @@ from starlette.routing import Route
 
 from raftlog.admin.event_text import Line, clock_time, lines_of
 from raftlog.admin.evidence import CUT_OFF, SILENT, Absence, Evidence
-from raftlog.admin.failovers import Note
+from raftlog.admin.failovers import Note, link_note
 from raftlog.admin.live_history import LiveHistory
 from raftlog.admin.queries.configs import broker_report
 from raftlog.admin.quorum import QuorumReplica, description_of
@@ -30,6 +31,7 @@ SPANS_S: Final = {"1m": 60, "5m": 300, "30m": 1800, "6h": 21_600, "7d": 604_800}
 BROKEN: Final = "broken"
 LINES_SHOWN: Final = 100
 NOTES_SHOWN: Final = 4
+BREAKS_KEPT: Final = 20
 NODES_DRAWN_MAX: Final = 12
 IN_TOUCH_MS: Final = 2000  # A voter that the leader has heard of since then is in its term.
 
@@ -72,21 +74,32 @@ class Painter:
         self._steps: list[Step] = []
         self._lines: list[Line] = []
         self._is_outdated = True
+        self._broken: set[frozenset[int]] = set()  # The two ends of each link that is silent.
+        self._breaks: deque[tuple[frozenset[int], int]] = deque(maxlen=BREAKS_KEPT)
 
     def paint(self, evidence: Evidence) -> Picture:
         nodes = sorted(evidence.answering | evidence.absences.keys())
         if evidence.answering:
             self._read_history(evidence, nodes)
+        with self._witness.briefly():
+            reports = in_parallel(self._report_of, evidence.answering)
+        self._note_breaks(evidence, reports)
+        links = {
+            (node, other): link_between(node, other, evidence, reports.get(node))
+            for node, other in permutations(nodes, 2)
+        }
+        notes = self._history.notes(now_ms=evidence.time_ms)
+        notes += (link_note(ends, self._history.events, since_ms=at) for ends, at in self._breaks)
         return Picture(
             evidence=evidence,
             nodes=nodes,
             members=self._members_now(evidence),
-            links=self._links(evidence, nodes),
+            links=links,
             refusal=self._history.refusal,
             steps=self._steps,
             absences=self._witness.absences,
             lines=self._lines,
-            notes=self._history.notes(now_ms=evidence.time_ms),
+            notes=sorted(notes, key=lambda note: note.time_ms),
         )
 
     def _read_history(self, evidence: Evidence, nodes: list[int]) -> None:
@@ -120,15 +133,18 @@ class Painter:
             self._members[replica.node] = member
         return list(self._members.values())
 
-    def _links(self, evidence: Evidence, nodes: list[int]) -> dict[tuple[int, int], Link]:
-        with self._witness.briefly():
-            reports = in_parallel(self._report_of, evidence.answering)
-        return {
-            (node, other): link_between(node, other, evidence, reports.get(node))
-            for node in nodes
-            for other in nodes
-            if node != other
+    def _note_breaks(self, evidence: Evidence, reports: Mapping[int, HealthReport | None]) -> None:
+        """Remember when a link between two nodes that are ready fell silent."""
+        ready = evidence.ready_among(reports)
+        since_ms = {
+            frozenset((node, other)): evidence.time_ms - silent_ms
+            for node, report in reports.items()
+            if report is not None
+            for other, silent_ms in report.link_silences_ms.items()
         }
+        new = (ends for ends in since_ms if ends not in self._broken and ends <= ready)
+        self._breaks.extend((ends, since_ms[ends]) for ends in new)
+        self._broken = set(since_ms)
 
     def _report_of(self, node_id: int) -> HealthReport | None:
         with suppress(ClientError):  # The user may lack the right.

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 
-from raftlog.admin.failovers import failovers_of
+from raftlog.admin.failovers import failovers_of, link_note
 from raftlog.console.timeline import Timeline, steps_of
 from raftlog.protocol.history import ClusterEvent, Kind, Why
 
@@ -51,6 +52,16 @@ def test_a_pause_lasts_until_the_last_partition_has_a_leader() -> None:
 
     (failover,) = failovers_of([*events, moved(0, time_ms=50_000, leader=1, former=None)], {})
     assert failover.note(failed_ms=10_000).text.endswith("for up to 40.0s, until it returned")
+
+
+def test_a_broken_link_counts_only_the_changes_at_its_ends() -> None:
+    handed_over = replace(moved(0, time_ms=13_000, leader=2, former=1), cause=None)
+    elsewhere = replace(handed_over, partition=1, former_leader=4, time_ms=14_000)
+    note = link_note(frozenset({1, 3}), [*FAILOVER, handed_over, elsewhere], since_ms=10_000)
+    assert note.text == (
+        "the link between nodes 1,3 broke: node 2 took over 1 partition; "
+        "acks=all waited in 1 partition for up to 3.0s"
+    )
 
 
 def test_the_lanes_count_what_the_events_have_changed_and_what_they_have_not() -> None:
