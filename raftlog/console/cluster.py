@@ -83,6 +83,7 @@ class Cluster:
         self.session = session
         self.witness = Witness(session)  # Only for the functions that `witnessed` calls.
         self._witness_lock = threading.Lock()
+        self._seen: tuple[float, Evidence] | None = None
         self._workers = workers
         self._idle: list[tuple[float, Brokers]] = []
         self._lock = threading.Lock()
@@ -161,7 +162,11 @@ class Cluster:
 
         def look(_brokers: Brokers) -> T:
             with self._witness_lock:
-                return function(self.witness.look())
+                # While a node hangs, each look takes seconds. Pages that wait share one.
+                if self._seen is None or time.monotonic() - self._seen[0] >= EVIDENCE_FRESH_S:
+                    evidence = self.witness.look()
+                    self._seen = time.monotonic(), evidence
+                return function(self._seen[1])
 
         found = self._answers.get(name)
         if found is None or time.monotonic() - found.at_s >= EVIDENCE_FRESH_S:

@@ -24,7 +24,7 @@ from ..damage import damaged_counts
 from ..lists import Column, listed
 from ..map.boxes import boxes_of
 from ..map.survey import survey_of
-from ..page import cluster_of, if_possible, render
+from ..page import cluster_of, if_possible, render, render_aside
 from ..rates import sizes_of
 from .owner import roles_soon
 
@@ -155,8 +155,10 @@ async def partitions(request: Request) -> Response:
     else:
         topic = await cluster.known(("topic", name), describe)
     nodes = sorted({node for row in topic.partitions for node in row.replicas})
-    places = await if_possible(cluster.known(("places", name), archive.places_of, name))
-    return render(
+    places = None
+    if evidence.confirms_metadata:  # Otherwise a leader may hang.
+        places = await if_possible(cluster.known(("places", name), archive.places_of, name))
+    return await render_aside(
         request,
         "pages/partitions.html",
         topic={"topic": name},

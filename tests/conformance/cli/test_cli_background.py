@@ -54,9 +54,10 @@ def test_a_cluster_in_the_background(tmp_path: Path) -> None:
         assert f"in use by another `raftlog up` (process {found['process']})" in errors
     finally:
         assert run("down", "--dir", directory)[:2] == (0, f"stopped the cluster in {directory}\n")
-    node = {**found["nodes"][0], "state": "stopped", "quorum": "-"}
+    node = {**found["nodes"][0], "state": "stopped", "condition": "stopped", "quorum": "-"}
     ended = {
         "state": "stopped",
+        "condition": "stopped",
         "process": None,
         "services": {},
         "nodes": [node],
