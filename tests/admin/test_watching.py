@@ -181,7 +181,7 @@ def test_the_positions_of_replicas_can_be_watched(
     _, printed, _ = outcome_of(*options, "topics", "describe", "t", "--watch")
     assert printed.count("1:2 2:2 3:?") == printed.count("noon node 3 has not answered") == 2
     _, printed, _ = outcome_of(*options, "quorum", "status", "--watch")
-    assert len(re.findall(r"^term +\d", printed, re.MULTILINE)) == 2
+    assert len(re.findall(r"^epoch +\d+ \(the Raft term\)", printed, re.MULTILINE)) == 2
 
 
 def test_a_replica_below_the_high_watermark_shows_its_distance() -> None:

@@ -29,10 +29,7 @@ def status(
         bool, typer.Option("--watch", help="Show it again every second, until Ctrl-C.")
     ] = False,
 ) -> None:
-    """Show the leader of the metadata quorum, its term, and the progress of each node.
-
-    With --json, the term is `epoch`, as in Kafka.
-    """
+    """Show the leader of the metadata quorum, its term, and the progress of each node."""
     if watch:
         watch_cluster(session, _current, partial(_show, session), as_json=session.as_json)
     with connect(QuorumAdmin, session) as admin:
@@ -56,6 +53,6 @@ def _show(session: CommandSession, quorum: QuorumDescription) -> None:
     if session.as_json:
         print_json(summary | {"replicas": rows})
         return
-    print_pairs({"term" if name == "epoch" else name: value for name, value in summary.items()})
+    print_pairs(summary | {"epoch": f"{quorum.epoch} (the Raft term)"})
     print_text()
     print_rows(COLUMNS, rows)

@@ -118,6 +118,7 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
     ),
     "cluster brokers": ("cluster brokers", {"broker", "address", "rack", "state"}),
     "cluster apis": ("cluster apis --broker 1", {"key", "api", "lowest", "highest"}),
+    "cluster history": ("cluster history", {"offset", "time_ms", "kind", "node", "topic"}),
     "cluster features describe": ("cluster features", {"feature", "level", "lowest", "highest"}),
     "cluster features upgrade": (
         "cluster features upgrade -f group.version=1",
