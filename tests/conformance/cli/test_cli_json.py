@@ -118,7 +118,14 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
     ),
     "cluster brokers": ("cluster brokers", {"broker", "address", "rack", "state"}),
     "cluster apis": ("cluster apis --broker 1", {"key", "api", "lowest", "highest"}),
-    "cluster history": ("cluster history", {"offset", "time_ms", "kind", "node", "topic"}),
+    "cluster history": (
+        "cluster history",
+        {
+            *("offset", "time_ms", "kind", "node", "term", "topic", "partition", "group"),
+            *("leader", "leader_epoch", "isr", "replicas", "cause", "names"),
+            *("former_leader", "former_isr", "former_replicas"),
+        },
+    ),
     "cluster features describe": ("cluster features", {"feature", "level", "lowest", "highest"}),
     "cluster features upgrade": (
         "cluster features upgrade -f group.version=1",
