@@ -39,15 +39,15 @@ def watch_cluster(
 
     Raises ClientError. An outage ends the command only if the cluster has never answered.
     """
-    from raftlog.admin.witness import Witness
+    from raftlog.admin.poller import ClusterPoller
 
-    with Witness(session) as witness:
+    with ClusterPoller(session) as poller:
         while True:
-            evidence = witness.look()
+            evidence = poller.poll()
             problem = evidence.problem
             found = None
             try:
-                found = ask(witness.brokers, evidence) if evidence.answering else None
+                found = ask(poller.brokers, evidence) if evidence.answering else None
             except Unreachable as error:
                 problem = problem or str(error)
             if not as_json:

@@ -9,8 +9,8 @@ Queues    dead_letter_topics.py checks a dead-letter topic; retry_topics.py name
 Order     overtaking.py warns before added partitions break the order of workers
           holdups.py says what holds up a partition of an ordered worker
 Cluster   cluster.py, quorum.py, moving.py (reassignments; moves/ does the work)
-History   history.py; event_text.py prints its events
-Watching  evidence.py says when a node is ready, from the answers that witness.py gets
+History   history.py; event_text.py prints its events, and placements.py replays them
+Watching  evidence.py says when a node is ready, from the answers that poller.py gets
           live_history.py keeps recent events; failovers.py sums them up
 Archive   archive.py; archive_losses.py previews what a config change would remove from it
 Damage    damage.py (results in damage_results.py; scrubbing.py and losses.py do the work)

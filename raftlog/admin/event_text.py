@@ -14,6 +14,7 @@ from raftlog.text.display import counted
 NAMED_MAX: Final = 3  # More topics or partitions with the same change share one line.
 TOGETHER_MS: Final = 2000  # Changes within this time can share a line.
 
+_OF_PARTITIONS: Final = (Kind.PARTITION_CREATED, Kind.LEADER, Kind.ISR, Kind.REPLICAS)
 _SENTENCES: Final = {
     Kind.CONTROLLER: "term {term}: node {node} is the active controller",
     Kind.VOTERS: "the voters are {replicas}",
@@ -81,7 +82,7 @@ def lines_of(events: Iterable[ClusterEvent], *, is_detailed: bool = False) -> It
 
 def sentence_of(event: ClusterEvent) -> str:
     """Return the sentence for one event."""
-    if event.partition is not None:
+    if event.kind in _OF_PARTITIONS:
         return f"{event.topic}-{event.partition}: {_partition_change(event)}{_cause(event)}"
     if event.kind == Kind.BEGIN:
         if event.offset == 0:
@@ -127,11 +128,11 @@ def _may_join(first: ClusterEvent, event: ClusterEvent) -> bool:
 def _similar(run: Sequence[ClusterEvent]) -> Iterator[list[ClusterEvent]]:
     """Yield the lists of events that one sentence can describe."""
     for similar in grouped((_shape(event), event) for event in run).values():
-        of_users = [event for event in similar if not (event.topic or "").startswith("__")]
-        if similar[0].kind != Kind.ISR and 0 < len(of_users) <= NAMED_MAX < len(similar):
+        of_user_topics = [event for event in similar if not (event.topic or "").startswith("__")]
+        if similar[0].kind != Kind.ISR and 0 < len(of_user_topics) <= NAMED_MAX < len(similar):
             # The many partitions of the internal topics must not hide the leaders of a user's few.
-            yield of_users
-            yield [event for event in similar if event not in of_users]
+            yield of_user_topics
+            yield [event for event in similar if event not in of_user_topics]
         else:
             yield similar
 
@@ -152,7 +153,7 @@ def _lines(similar: Sequence[ClusterEvent]) -> list[Line]:
 def _summary(similar: Sequence[ClusterEvent]) -> str:
     first = similar[0]
     topics = list(dict.fromkeys(event.topic or "" for event in similar))
-    if first.partition is None:
+    if first.kind not in _OF_PARTITIONS:
         verb = _VERBS.get(first.kind, "have changed")
         return f"{counted(len(topics), 'topic')} {verb}: {_some(topics)}"
 
@@ -164,7 +165,7 @@ def _summary(similar: Sequence[ClusterEvent]) -> str:
         change = _isr_change(first)
     else:
         change = "the replicas have changed"
-    owners = ", ".join(topics) if len(topics) <= 2 else counted(len(topics), "topic")
+    owners = " and ".join(topics) if len(topics) <= 2 else counted(len(topics), "topic")
     return f"{counted(len(similar), 'partition')} of {owners}: {change}{_cause(first)}"
 
 

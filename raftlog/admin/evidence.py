@@ -1,4 +1,4 @@
-"""PURE. The one rule for calling a node ready or a partition in sync. witness.py asks the nodes.
+"""PURE. The one rule for calling a node ready or a partition in sync. poller.py asks the nodes.
 
 A broker's metadata alone proves nothing: without a quorum, it stays as it was. So a node is ready
 only if it has just answered, an active controller has answered too, and the node is not fenced.
@@ -24,18 +24,18 @@ NO_QUORUM: Final = "no quorum"
 class Absence(NamedTuple):
     """A time in which a node was SILENT or CUT_OFF, or in which the cluster had NO_QUORUM.
 
-    If the start was not watched, `is_whole` is False, and the absence has begun before `since_ms`.
+    Unless `is_start_known`, the absence has begun at some time before `since_ms`.
     """
 
     condition: str
     node: int | None
     since_ms: int
-    is_whole: bool
+    is_start_known: bool
     until_ms: int | None = None
 
     def length_text(self, *, now_ms: int) -> str:
         length = duration_text(max(1.0, ((self.until_ms or now_ms) - self.since_ms) / 1000))
-        return length if self.is_whole else f"at least {length}"
+        return length if self.is_start_known else f"at least {length}"
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,6 +1,6 @@
 """PURE. Sums up failures: which node was lost, who took over, and how long that took.
 
-The metadata log has the end of a failover. Only a witness knows when the node stopped working.
+The metadata log has the end of a failover. Only a poller knows when the node stopped working.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from raftlog.text.display import counted, duration_text
 
 from .evidence import CUT_OFF, NO_QUORUM, SILENT, Absence, nodes_text
 
-TOGETHER_MS: Final = 15_000  # An election and a fencing within this time are one failover.
+FAILOVER_MS_MAX: Final = 15_000  # An election and a fencing within this time are one failover.
 NOTED_MS_MIN: Final = 2000  # A shorter absence, such as a restart, gets no note.
 FAILOVER: Final = "failover"
 OUTAGE: Final = "outage"
@@ -22,7 +22,7 @@ OUTAGE: Final = "outage"
 _BEGINNINGS: Final = {
     SILENT: "node {node} does not answer",
     CUT_OFF: "node {node} runs, but is cut off from the active controller",
-    NO_QUORUM: "no quorum: no leader can be replaced, and writes that need an absent node wait",
+    NO_QUORUM: "no quorum: no leader can be replaced, and writes wait if they need a silent node",
 }
 _ENDS: Final = {
     SILENT: "node {node} answers again, after {length}",
@@ -71,8 +71,9 @@ class Failover:
                 parts.append(
                     f"{successors} took over {partitions} that had no working leader {pause}"
                 )
-        elif self.followed:
-            parts.append(f"acks=all waited for it in {counted(self.followed, 'partition')} {pause}")
+        if self.followed:
+            partitions = counted(self.followed, "other partition" if moved else "partition")
+            parts.append(f"writes with acks=all waited for it in {partitions} {pause}")
         if self.leaderless:
             parts.append(f"no leader is left for {counted(len(self.leaderless), 'partition')}")
         text = f"node {self.node} was lost: {'; '.join(parts)}"
@@ -88,11 +89,11 @@ def failovers_of(events: Iterable[ClusterEvent], controllers: Mapping[int, int])
     waiting: dict[tuple[str | None, int | None], Failover] = {}
 
     def failover_of(node: int, event: ClusterEvent) -> Failover:
-        if node not in current or event.time_ms - current[node].last_ms > TOGETHER_MS:
+        if node not in current or event.time_ms - current[node].last_ms > FAILOVER_MS_MAX:
             current[node] = Failover(node, event.time_ms, event.time_ms)
             found.append(current[node])
             election = deposed.pop(node, None)
-            if election is not None and event.time_ms - election.time_ms <= TOGETHER_MS:
+            if election is not None and event.time_ms - election.time_ms <= FAILOVER_MS_MAX:
                 current[node].election = election
         return current[node]
 
@@ -134,7 +135,7 @@ def link_note(ends: frozenset[int], events: Iterable[ClusterEvent], *, since_ms:
     changes = [
         event
         for event in events
-        if 0 <= event.time_ms - since_ms <= TOGETHER_MS
+        if 0 <= event.time_ms - since_ms <= FAILOVER_MS_MAX
         and event.cause is None
         and event.former_leader in ends
         and (event.kind == Kind.LEADER or ends & (set(event.former_isr) - set(event.isr)))
@@ -147,9 +148,13 @@ def link_note(ends: frozenset[int], events: Iterable[ClusterEvent], *, since_ms:
     if changes:
         partitions = counted(len({(each.topic, each.partition) for each in changes}), "partition")
         length = _length_text(changes[-1].time_ms - since_ms)
-        parts.append(f"acks=all waited in {partitions} for up to {length}")
+        parts.append(f"writes with acks=all waited in {partitions} for up to {length}")
     text = f"the link between {nodes_text(ends)} broke"
     return Note(since_ms, FAILOVER, min(ends), f"{text}: {'; '.join(parts)}" if parts else text)
+
+
+def repair_note(ends: frozenset[int], *, time_ms: int) -> Note:
+    return Note(time_ms, OUTAGE, min(ends), f"the link between {nodes_text(ends)} works again")
 
 
 def absence_notes(absences: Iterable[Absence], *, now_ms: int) -> Iterator[Note]:

@@ -45,9 +45,12 @@ class Selection:
             return False
         if self.until_ms is not None and event.time_ms >= self.until_ms:
             return False
-        if self.topics and not any(fnmatchcase(event.topic or "", each) for each in self.topics):
+        if self.topics and not self._has_topic(event.topic):
             return False
         return self.node is None or self.node in _nodes_of(event)
+
+    def _has_topic(self, topic: str | None) -> bool:
+        return topic is not None and any(fnmatchcase(topic, pattern) for pattern in self.topics)
 
 
 def selection_of(

@@ -10,22 +10,22 @@ from raftlog.client.errors import ClientError
 from raftlog.protocol.history import ClusterEvent
 
 from .failovers import Note, absence_notes, failovers_of
+from .poller import ClusterPoller
 from .queries.history import HistoryReader, NoHistory
-from .witness import Witness
 
 EVENTS_KEPT: Final = 20_000  # A failover and its recovery have about three for each partition.
 
 
 class LiveHistory:
-    """Reads the history through the node that a witness has chosen, and adds what it has seen."""
+    """Reads the history through the node that a poller has chosen, and adds what it has seen."""
 
-    def __init__(self, witness: Witness, *, only_new: bool = False) -> None:
+    def __init__(self, poller: ClusterPoller, *, only_new: bool = False) -> None:
         self.events: deque[ClusterEvent] = deque(maxlen=EVENTS_KEPT)
         self.refusal: str | None = None  # Why the cluster has no history. It is not asked again.
-        self._witness = witness
-        self._reader = HistoryReader(witness.brokers, only_new=only_new)
+        self._poller = poller
+        self._reader = HistoryReader(poller.brokers, only_new=only_new)
         self._failovers: list[Note] = []
-        self._failed_ms: dict[tuple[int, int], int | None] = {}  # The witness forgets them sooner.
+        self._failed_ms: dict[tuple[int, int], int | None] = {}  # The poller forgets them sooner.
 
     def read(self, *, gathers: bool = False) -> list[ClusterEvent]:
         """Return the new events. After an error, the next call continues.
@@ -43,15 +43,15 @@ class LiveHistory:
 
     def notes(self, *, now_ms: int) -> list[Note]:
         """Return the failovers and the absences, in the order of their times."""
-        absences = absence_notes(self._witness.absences, now_ms=now_ms)
+        absences = absence_notes(self._poller.absences, now_ms=now_ms)
         return sorted([*self._failovers, *absences], key=lambda note: note.time_ms)
 
     def _read_into(self, events: list[ClusterEvent], *, gathers: bool) -> None:
         try:
-            with self._witness.briefly():
+            with self._poller.short_deadline():
                 events.extend(self._reader.read())
             if events and gathers:
-                with self._witness.briefly():
+                with self._poller.short_deadline():
                     events.extend(self._reader.gather())
         except NoHistory as error:
             self.refusal = str(error)
@@ -60,9 +60,9 @@ class LiveHistory:
         known = self._failed_ms
         self._failed_ms = {}
         self._failovers = []
-        for failover in failovers_of(self.events, self._witness.controllers):
+        for failover in failovers_of(self.events, self._poller.controllers):
             key = failover.node, failover.first_ms
-            self._failed_ms[key] = known.get(key) or self._witness.failure_time_ms(
+            self._failed_ms[key] = known.get(key) or self._poller.failure_time_ms(
                 failover.node, before_ms=failover.first_ms
             )
             self._failovers.append(failover.note(failed_ms=self._failed_ms[key]))

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, NamedTuple, TypeVar
 
 from raftlog.admin.evidence import Evidence
-from raftlog.admin.witness import Witness
+from raftlog.admin.poller import ClusterPoller
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.client.session import Session
@@ -81,8 +81,8 @@ class Cluster:
 
     def __init__(self, session: Session, workers: Workers) -> None:
         self.session = session
-        self.witness = Witness(session)  # Only for the functions that `witnessed` calls.
-        self._witness_lock = threading.Lock()
+        self.poller = ClusterPoller(session)  # Only for the functions that `polled` calls.
+        self._poller_lock = threading.Lock()
         self._seen: tuple[float, Evidence] | None = None
         self._workers = workers
         self._idle: list[tuple[float, Brokers]] = []
@@ -152,19 +152,19 @@ class Cluster:
 
         Raises ClientError.
         """
-        return await self.witnessed("evidence", lambda evidence: evidence)
+        return await self.polled("evidence", lambda evidence: evidence)
 
-    async def witnessed(self, name: Hashable, function: Callable[[Evidence], T]) -> T:
+    async def polled(self, name: Hashable, function: Callable[[Evidence], T]) -> T:
         """Ask all nodes, and return `function(evidence)`. Raises ClientError.
 
         Unlike `known`, this never returns a stale result, however long the requests take.
         """
 
         def look(_brokers: Brokers) -> T:
-            with self._witness_lock:
+            with self._poller_lock:
                 # While a node hangs, each look takes seconds. Pages that wait share one.
                 if self._seen is None or time.monotonic() - self._seen[0] >= EVIDENCE_FRESH_S:
-                    evidence = self.witness.look()
+                    evidence = self.poller.poll()
                     self._seen = time.monotonic(), evidence
                 return function(self._seen[1])
 
@@ -198,7 +198,7 @@ class Cluster:
         self._in_flight.clear()
 
     def close(self) -> None:
-        self.witness.close()
+        self.poller.close()
         with self._lock:
             for _, brokers in self._idle:
                 brokers.close()

@@ -10,12 +10,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby, pairwise
 from typing import Any, Final, NamedTuple
 
-from raftlog.admin.event_text import clock_time
+from raftlog.admin.event_text import clock_time, local_time
 from raftlog.admin.evidence import NO_QUORUM, Absence
+from raftlog.admin.placements import Placement, Placements
 from raftlog.admin.queries.partitions import partitions_in
 from raftlog.protocol.history import ClusterEvent, Kind
 
 TICKS: Final = 6
+DAY_MS: Final = 86_400_000
 BARS_MAX: Final = 200  # The latest of one lane.
 WIDTH_PERCENT_MIN: Final = 0.25  # A failover of a few milliseconds stays visible.
 
@@ -44,7 +46,7 @@ class Lane(NamedTuple):
 
 
 class Step(NamedTuple):
-    """The cluster from one time on. The counters are by node; None leads the leaderless."""
+    """The cluster from one time on. The counters are those of `Placements`."""
 
     time_ms: int
     controller: tuple[int, int] | None  # Its term and its id.
@@ -52,41 +54,6 @@ class Step(NamedTuple):
     leads: Counter[int | None]
     in_sync: Counter[int]
     hosted: Counter[int]
-
-
-class _Placement(NamedTuple):
-    leader: int | None
-    isr: Sequence[int]
-    replicas: Sequence[int]
-
-
-class _Replay:
-    """Counts the leaderships and replicas of each node while the partitions change."""
-
-    def __init__(self) -> None:
-        self.partitions: dict[tuple[str | None, int], _Placement] = {}
-        self.leads: Counter[int | None] = Counter()
-        self.in_sync: Counter[int] = Counter()
-        self.hosted: Counter[int] = Counter()
-
-    def place(self, key: tuple[str | None, int], placement: _Placement | None) -> None:
-        if (former := self.partitions.pop(key, None)) is not None:
-            self.leads[former.leader] -= 1
-            self.in_sync.subtract(former.isr)
-            self.hosted.subtract(former.replicas)
-        if placement is not None:
-            self.partitions[key] = placement
-            self.leads[placement.leader] += 1
-            self.in_sync.update(placement.isr)
-            self.hosted.update(placement.replicas)
-
-    def apply(self, event: ClusterEvent) -> None:
-        if event.partition is not None:
-            placement = _Placement(event.leader, event.isr, event.replicas)
-            self.place((event.topic, event.partition), placement)
-        elif event.kind == Kind.TOPIC_DELETED:
-            for key in [key for key in self.partitions if key[0] == event.topic]:
-                self.place(key, None)
 
 
 def steps_of(
@@ -97,17 +64,14 @@ def steps_of(
     fenced: Iterable[int],
 ) -> list[Step]:
     """Replay the events. The other arguments are the present, for what no event has changed."""
-    replay = _Replay()
+    replay = Placements()
     for name, each in partitions_in(metadata.topics):
         leader = None if each.leader_id < 0 else each.leader_id
-        replay.place(name, _Placement(leader, each.isr_nodes, each.replica_nodes))
+        replay.place(*name, Placement(leader, each.isr_nodes, each.replica_nodes))
     down = set(fenced)
     for event in reversed(events):
-        if event.partition is not None:
-            former = _Placement(event.former_leader, event.former_isr, event.former_replicas)
-            is_new = event.kind == Kind.PARTITION_CREATED
-            replay.place((event.topic, event.partition), None if is_new else former)
-        elif event.kind == Kind.CONTROLLER:
+        replay.undo(event)
+        if event.kind == Kind.CONTROLLER:
             controller = None
         elif event.node is not None and event.kind == Kind.UNFENCED:
             down.add(event.node)
@@ -148,7 +112,10 @@ class Timeline:
             self._start_ms + (self._end_ms - self._start_ms) * tick // TICKS
             for tick in range(TICKS)
         )
-        return {self._percent(each): clock_time(each).partition(".")[0] for each in times_ms}
+        has_dates = self._end_ms - self._start_ms > DAY_MS
+        pattern = "%m-%d %H:%M" if has_dates else "%H:%M:%S"
+        moments = ((each, local_time(each)) for each in times_ms)
+        return {self._percent(each): moment.strftime(pattern) for each, moment in moments if moment}
 
     def lanes(self, node_ids: Iterable[int]) -> Iterator[Lane]:
         controllers = self._bars([_controller_look(step) for step in self._steps])
@@ -183,7 +150,7 @@ class Timeline:
                 look = Look(text, "absent", absence.length_text(now_ms=self._end_ms))
                 bars.append(self._bar(look, since_ms=absence.since_ms, until_ms=until_ms))
             elif absence.condition == NO_QUORUM and until_ms > self._start_ms:
-                look = Look("not confirmed", "idle")  # A node's own absence is drawn over it.
+                look = Look("unknown: no quorum", "idle")  # A node's own absence is drawn over it.
                 bars.insert(0, self._bar(look, since_ms=absence.since_ms, until_ms=until_ms))
         return bars
 

@@ -109,8 +109,8 @@ class History:
         if start_offset not in self._kept or start_offset < self._quorum.log_start_offset:
             first_offset = self._first_offset()
             if start_offset < first_offset:
-                is_earliest = start_offset == EARLIEST
-                start_offset = await in_slices(self._find(first_offset, since_ms * is_earliest))
+                skip_before_ms = since_ms if start_offset == EARLIEST else 0
+                start_offset = await in_slices(self._find(first_offset, skip_before_ms))
                 if start_offset == first_offset:
                     events += self._beginning(first_offset)
         page = await in_slices(self._replay_page(await self._image_at(start_offset)))
@@ -133,6 +133,8 @@ class History:
 
     def _beginning(self, offset: Offset) -> list[ClusterEvent]:
         header, _ = next(self._entries(offset), (None, None))
+        if header is None and offset == 0:
+            return []  # Nothing is committed yet.
         time_ms = -1 if header is None else header.max_timestamp_ms
         return [ClusterEvent(offset, time_ms, Kind.BEGIN)]
 

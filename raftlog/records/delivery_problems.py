@@ -9,8 +9,8 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftlog.admin.poller import ClusterPoller
 from raftlog.admin.queries.configs import BROKER, TOPIC, Resource, config_values, describe_configs
-from raftlog.admin.witness import Witness
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.rights_advice import how_to_allow
@@ -146,14 +146,12 @@ def why_silent(brokers: Brokers, topic: str) -> str | None:
 
     Raises ClientError.
     """
-    with Witness(brokers.session) as witness:
-        evidence = witness.settled_look()
+    with ClusterPoller(brokers.session) as poller:
+        evidence = poller.poll_until_settled()
         if evidence.confirms_metadata:
-            return _why_not_led(witness.brokers, topic)
+            return _why_not_led(poller.brokers, topic)
         # The error of a connection names the address, which may be advertised wrongly.
-        errors = [
-            witness.errors[node] for node in sorted(witness.errors.keys() & evidence.unfenced)
-        ]
+        errors = [poller.errors[node] for node in sorted(poller.errors.keys() & evidence.unfenced)]
         if errors and not evidence.answering:
             return errors[0]
         return f"{evidence.problem} ({errors[0]})" if errors else evidence.problem

@@ -17,10 +17,10 @@ from rich.console import Console
 from starlette.testclient import TestClient
 
 from raftlog import Admin
-from raftlog.admin import topics, witness
+from raftlog.admin import poller, topics
 from raftlog.admin.evidence import CUT_OFF, ELECTING, NO_QUORUM, READY, SILENT
+from raftlog.admin.poller import ClusterPoller
 from raftlog.admin.queries import history
-from raftlog.admin.witness import Witness
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
 from raftlog.ids import TopicPartition
@@ -137,10 +137,13 @@ def test_up_and_the_console_tell_a_failover(
 
 
 def test_a_node_that_is_cut_off_does_not_speak_for_the_cluster(cluster: Cluster) -> None:
-    with Witness(Session(cluster.bootstrap_servers, timeout_s=SHORT_S)) as one, cluster.cut_off(1):
+    with (
+        ClusterPoller(Session(cluster.bootstrap_servers, timeout_s=SHORT_S)) as one,
+        cluster.cut_off(1),
+    ):
 
         def conditions() -> list[str]:
-            return list(map(one.look().condition_of, (1, 2, 3)))
+            return list(map(one.poll().condition_of, (1, 2, 3)))
 
         eventually(lambda: conditions() == [CUT_OFF, READY, READY])
         assert one.source != 1
@@ -148,16 +151,16 @@ def test_a_node_that_is_cut_off_does_not_speak_for_the_cluster(cluster: Cluster)
 
 def test_an_election_is_an_outage_only_if_it_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = mock.Mock(return_value=1_000_000)
-    monkeypatch.setattr(witness, "wall_ms", clock)
-    monkeypatch.setattr(Witness, "_list_brokers", lambda _: None)
-    answers = {1: None, 2: witness._Answer(False), 3: witness._Answer(False)}
-    monkeypatch.setattr(Witness, "_ask", lambda _, node: answers[node])
-    one = Witness(Session("127.0.0.1:1"), dict.fromkeys(answers, ("127.0.0.1", 1)))
-    assert one.look().condition_of(2) == ELECTING
+    monkeypatch.setattr(poller, "wall_ms", clock)
+    monkeypatch.setattr(ClusterPoller, "_list_brokers", lambda _: None)
+    answers = {1: None, 2: poller._Answer(False), 3: poller._Answer(False)}
+    monkeypatch.setattr(ClusterPoller, "_ask", lambda _, node: answers[node])
+    one = ClusterPoller(Session("127.0.0.1:1"), dict.fromkeys(answers, ("127.0.0.1", 1)))
+    assert one.poll().condition_of(2) == ELECTING
 
-    clock.return_value += witness.ELECTION_MS_MAX
+    clock.return_value += poller.ELECTION_MS_MAX
     assert (
-        one.look().problem == "no quorum for at least 5s; node 1 has not answered for at least 5s"
+        one.poll().problem == "no quorum for at least 5s; node 1 has not answered for at least 5s"
     )
 
 

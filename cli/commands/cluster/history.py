@@ -80,9 +80,13 @@ def history(
         if not reader.has_controller:
             print_warning(f"warning: {MAY_BE_INCOMPLETE}")
         if follow:
+            had_controller = reader.has_controller
             for events in new_events(reader, selection):
                 printer.show(events)
-                printer.note_controller(has_controller=reader.has_controller)
+                # Silence would look like a calm cluster.
+                if had_controller and not reader.has_controller:
+                    print_warning("waiting: no node within reach knows an active controller")
+                had_controller = reader.has_controller
 
 
 class _Printer:
@@ -90,7 +94,6 @@ class _Printer:
         self._as_json = as_json
         self._is_detailed = is_detailed
         self._day = ""
-        self._had_controller = True
 
     def show(self, events: Iterable[ClusterEvent]) -> None:
         if self._as_json:
@@ -109,9 +112,3 @@ class _Printer:
                 self._day = day
                 print_text(day)
             print_text(f"{clock_time(line.time_ms)} {line.offset:6}  {line.text}")
-
-    def note_controller(self, *, has_controller: bool) -> None:
-        """Warn once for each outage, because the silence would look like a calm cluster."""
-        if self._had_controller and not has_controller:
-            print_warning("waiting: no node within reach knows an active controller")
-        self._had_controller = has_controller

@@ -14,11 +14,11 @@ from starlette.routing import Route
 
 from raftlog.admin.event_text import Line, clock_time, lines_of
 from raftlog.admin.evidence import CUT_OFF, SILENT, Absence, Evidence
-from raftlog.admin.failovers import Note, link_note
+from raftlog.admin.failovers import Note, link_note, repair_note
 from raftlog.admin.live_history import LiveHistory
+from raftlog.admin.poller import ClusterPoller
 from raftlog.admin.queries.configs import broker_report
 from raftlog.admin.quorum import QuorumReplica, description_of
-from raftlog.admin.witness import Witness
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.parallel import in_parallel
 from raftlog.protocol.health_report import CONFIG_NAME, HealthReport
@@ -67,21 +67,22 @@ class Picture(NamedTuple):
 class Painter:
     """Keeps the history of one user between requests, so that each event is read once."""
 
-    def __init__(self, witness: Witness) -> None:
-        self._witness = witness
-        self._history = LiveHistory(witness)
+    def __init__(self, poller: ClusterPoller) -> None:
+        self._poller = poller
+        self._history = LiveHistory(poller)
         self._members: dict[int, Member] = {}
         self._steps: list[Step] = []
         self._lines: list[Line] = []
         self._is_outdated = True
         self._broken: set[frozenset[int]] = set()  # The two ends of each link that is silent.
         self._breaks: deque[tuple[frozenset[int], int]] = deque(maxlen=BREAKS_KEPT)
+        self._repairs: deque[Note] = deque(maxlen=BREAKS_KEPT)
 
     def paint(self, evidence: Evidence) -> Picture:
         nodes = sorted(evidence.answering | evidence.absences.keys())
         if evidence.answering:
             self._read_history(evidence, nodes)
-        with self._witness.briefly():
+        with self._poller.short_deadline():
             reports = in_parallel(self._report_of, evidence.answering)
         self._note_breaks(evidence, reports)
         links = {
@@ -90,6 +91,7 @@ class Painter:
         }
         notes = self._history.notes(now_ms=evidence.time_ms)
         notes += (link_note(ends, self._history.events, since_ms=at) for ends, at in self._breaks)
+        notes += self._repairs
         return Picture(
             evidence=evidence,
             nodes=nodes,
@@ -97,7 +99,7 @@ class Painter:
             links=links,
             refusal=self._history.refusal,
             steps=self._steps,
-            absences=self._witness.absences,
+            absences=self._poller.absences,
             lines=self._lines,
             notes=sorted(notes, key=lambda note: note.time_ms),
         )
@@ -108,11 +110,11 @@ class Painter:
             self._lines = list(deque(lines_of(events), maxlen=LINES_SHOWN))
             self._is_outdated = True
         if self._is_outdated and events:
-            with suppress(ClientError), self._witness.briefly():
+            with suppress(ClientError), self._poller.short_deadline():
                 self._steps = steps_of(
                     events,
-                    self._witness.brokers.metadata(),
-                    controller=max(self._witness.controllers.items(), default=None),
+                    self._poller.brokers.metadata(),
+                    controller=max(self._poller.controllers.items(), default=None),
                     fenced=set(nodes) - evidence.unfenced,
                 )
                 self._is_outdated = False
@@ -134,7 +136,7 @@ class Painter:
         return list(self._members.values())
 
     def _note_breaks(self, evidence: Evidence, reports: Mapping[int, HealthReport | None]) -> None:
-        """Remember when a link between two nodes that are ready fell silent."""
+        """Remember when a link between two nodes that are ready fell silent, and was repaired."""
         ready = evidence.ready_among(reports)
         since_ms = {
             frozenset((node, other)): evidence.time_ms - silent_ms
@@ -144,11 +146,15 @@ class Painter:
         }
         new = (ends for ends in since_ms if ends not in self._broken and ends <= ready)
         self._breaks.extend((ends, since_ms[ends]) for ends in new)
-        self._broken = set(since_ms)
+        # A node that is not ready reports nothing, so its links may still be broken.
+        repaired = {ends for ends in self._broken - since_ms.keys() if ends <= ready}
+        noted = repaired.intersection(ends for ends, _ in self._breaks)
+        self._repairs.extend(repair_note(ends, time_ms=evidence.time_ms) for ends in noted)
+        self._broken = (self._broken - repaired) | since_ms.keys()
 
     def _report_of(self, node_id: int) -> HealthReport | None:
         with suppress(ClientError):  # The user may lack the right.
-            brokers = self._witness.brokers
+            brokers = self._poller.brokers
             return broker_report(brokers, node_id, CONFIG_NAME, HealthReport.parse, about="links")
         return None
 
@@ -162,7 +168,7 @@ def link_between(node: int, other: int, evidence: Evidence, report: HealthReport
     conditions = {evidence.condition_of(node), evidence.condition_of(other)}
     if CUT_OFF in conditions and evidence.controller in (node, other):
         return Link(BROKEN, "bad", "The node does not reach the active controller")
-    if report is None:
+    if report is None or CUT_OFF in conditions:
         return Link("unknown", "muted")
     return Link("yes", "good", f"Node {node} reports no fault of this link")
 
@@ -180,8 +186,8 @@ async def quorum(request: Request) -> Response:
     if chosen is not None and chosen not in SPANS_S:
         raise InvalidArgument(f"span must be one of {', '.join(SPANS_S)}")
     cluster = cluster_of(request)
-    painter = cluster.kept("painter", lambda: Painter(cluster.witness))
-    picture = await cluster.witnessed("picture", painter.paint)
+    painter = cluster.kept("painter", lambda: Painter(cluster.poller))
+    picture = await cluster.polled("picture", painter.paint)
 
     span = chosen or span_for(picture)
     end_ms = picture.evidence.time_ms

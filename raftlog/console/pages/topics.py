@@ -150,8 +150,8 @@ async def partitions(request: Request) -> Response:
     def describe(brokers: Brokers) -> TopicDescription:
         return connect(TopicAdmin, brokers).describe_topic(name)
 
-    if evidence.absences:  # Only the witness's connections skip the nodes that do not answer.
-        topic = await cluster.witnessed(("seen", name), lambda _: describe(cluster.witness.brokers))
+    if evidence.absences:  # Only the poller's connections skip the nodes that do not answer.
+        topic = await cluster.polled(("seen", name), lambda _: describe(cluster.poller.brokers))
     else:
         topic = await cluster.known(("topic", name), describe)
     nodes = sorted({node for row in topic.partitions for node in row.replicas})

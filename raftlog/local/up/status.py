@@ -15,7 +15,7 @@ from raftlog.local.security.protection import ADMIN
 
 from .archive_watch import ArchiveWatch
 from .running import has_been_ready, process_of, services_of
-from .up_watch import ClusterView, view_of, witness_of
+from .up_watch import ClusterView, poller_of, view_of
 
 STARTING: Final = "starting"
 STOPPED: Final = "stopped"
@@ -100,12 +100,12 @@ def _look(
     """Ask the nodes for the state of the cluster. See ClusterStatus."""
     is_starting = not has_been_ready(directory)
     view = None
-    with witness_of(addresses, admin_config(directory)) as witness:
-        evidence = witness.look() if is_starting else witness.settled_look()
+    with poller_of(addresses, admin_config(directory)) as poller:
+        evidence = poller.poll() if is_starting else poller.poll_until_settled()
         with suppress(ClientError):
-            view, _ = view_of(witness, evidence)
+            view, _ = view_of(poller, evidence)
             if evidence.has_quorum:
-                view = replace(view, archive_warning=ArchiveWatch().warning(witness.brokers))
+                view = replace(view, archive_warning=ArchiveWatch().warning(poller.brokers))
     return None if is_starting else evidence, view
 
 

@@ -22,7 +22,7 @@ from .archive_watch import ArchiveWatch
 if TYPE_CHECKING:
     from raftlog.admin.failovers import Note
     from raftlog.admin.live_history import LiveHistory
-    from raftlog.admin.witness import Witness
+    from raftlog.admin.poller import ClusterPoller
     from raftlog.client.brokers import Brokers
     from raftlog.protocol.history import ClusterEvent
 
@@ -116,38 +116,38 @@ class Watch:
         self.look_now()
 
     def _run(self) -> None:
-        with witness_of(self.addresses, self.config) as witness:
+        with poller_of(self.addresses, self.config) as poller:
             while not self._stop.is_set():
                 self._due.clear()
-                self._note_exits(witness)
+                self._note_exits(poller)
                 before = self.view
-                self._look(witness)
-                self._note_exits(witness)
-                self._read_news(witness)
+                self._look(poller)
+                self._note_exits(poller)
+                self._read_news(poller)
                 pause_s = self._pause_s(before)
                 # In a healthy cluster, each change of the view begins with a commit.
                 while not self._due.wait(pause_s):
-                    if pause_s != IDLE_PAUSE_S or not self._is_still_idle(witness):
+                    if pause_s != IDLE_PAUSE_S or not self._is_still_idle(poller):
                         break
 
-    def _note_exits(self, witness: Witness) -> None:
+    def _note_exits(self, poller: ClusterPoller) -> None:
         while self._exits:
             node_id, time_ms = self._exits.popleft()
-            witness.note_alive(node_id, time_ms=time_ms)
+            poller.note_alive(node_id, time_ms=time_ms)
 
-    def _is_still_idle(self, witness: Witness) -> bool:
-        if self.view is None or not witness.is_unchanged():
+    def _is_still_idle(self, poller: ClusterPoller) -> bool:
+        if self.view is None or not poller.is_unchanged():
             return False
-        return self._archive.warning(witness.brokers) == self.view.archive_warning
+        return self._archive.warning(poller.brokers) == self.view.archive_warning
 
-    def _look(self, witness: Witness) -> None:
-        evidence = witness.look()
-        brokers = witness.brokers
+    def _look(self, poller: ClusterPoller) -> None:
+        evidence = poller.poll()
+        brokers = poller.brokers
         try:
-            view, metadata = view_of(witness, evidence)
+            view, metadata = view_of(poller, evidence)
         except ClientError:
             if self.view is not None:
-                others = self.view.brokers - {witness.source}
+                others = self.view.brokers - {poller.source}
                 self.view = replace(
                     self.view,
                     brokers=evidence.ready_among(others),
@@ -159,7 +159,7 @@ class Watch:
         if view.brokers >= set(self.addresses):
             if not self._was_ready:
                 self._was_ready = True
-                witness.forget_absences()
+                poller.forget_absences()
                 self.is_durable = are_durable(brokers, self.addresses)
             view = replace(view, archive_warning=self._archive.warning(brokers))
             if self._is_live:
@@ -167,13 +167,13 @@ class Watch:
                     view = self._with_rate(view, brokers, metadata)
         self.view = view
 
-    def _read_news(self, witness: Witness) -> None:
+    def _read_news(self, poller: ClusterPoller) -> None:
         """The start does not wait for these requests, or for the import of their module."""
         if not self._was_ready or self.view is None or self._stop.is_set():
             return
         from raftlog.admin.live_history import LiveHistory
 
-        self._history = self._history or LiveHistory(witness, only_new=True)
+        self._history = self._history or LiveHistory(poller, only_new=True)
         evidence = self.view.evidence
         events = self._history.read(gathers=True) if evidence.answering else []
         notes = self._history.notes(now_ms=evidence.time_ms)
@@ -231,28 +231,28 @@ def are_durable(brokers: Brokers, node_ids: Iterable[int]) -> bool | None:
     return all(is_durable({each.name: each.value for each in configs}) for configs in found)
 
 
-def witness_of(addresses: Mapping[int, tuple[str, int]], config: Path | None) -> Witness:
-    """Return a witness for the nodes at these addresses."""
-    from raftlog.admin.witness import Witness
+def poller_of(addresses: Mapping[int, tuple[str, int]], config: Path | None) -> ClusterPoller:
+    """Return a poller for the nodes at these addresses."""
+    from raftlog.admin.poller import ClusterPoller
     from raftlog.client.session import Session
 
     servers = ",".join(f"{host}:{port}" for host, port in addresses.values())
     session = Session(servers, timeout_s=REQUEST_TIMEOUT_S, config=config)
-    return Witness(session, addresses, patience_s=REQUEST_TIMEOUT_S)
+    return ClusterPoller(session, addresses, patience_s=REQUEST_TIMEOUT_S)
 
 
-def view_of(witness: Witness, evidence: Evidence) -> tuple[ClusterView, Any]:
-    """Return the state of the cluster after a look, and its Metadata. Raises ClientError."""
+def view_of(poller: ClusterPoller, evidence: Evidence) -> tuple[ClusterView, Any]:
+    """Return the state of the cluster after a poll, and its Metadata. Raises ClientError."""
     from raftlog.admin.queries.reassignments import count_added
 
     if not evidence.answering:
         raise ClientError("no node answers")
-    metadata = witness.brokers.metadata()
+    metadata = poller.brokers.metadata()
     voters = () if evidence.quorum is None else evidence.quorum.current_voters
     view = summarise(
         metadata,
         controller=evidence.controller,
-        added=count_added(witness.brokers, metadata.topics) if evidence.has_quorum else {},
+        added=count_added(poller.brokers, metadata.topics) if evidence.has_quorum else {},
         voters=frozenset(voter.replica_id for voter in voters),
     )
     return replace(view, brokers=evidence.ready_among(view.brokers), evidence=evidence), metadata

@@ -107,7 +107,7 @@ def test_the_report_begins_with_the_fault_the_election_and_the_pause(timeline: T
 def test_a_thousand_partitions_take_a_few_lines(timeline: Timeline) -> None:
     texts = report_texts(timeline)
     assert "out of sync, 1,000 of 1,000 partitions" in texts
-    assert "1,000 partitions of chaos, other: node 3 is in sync" in texts
+    assert "1,000 partitions of chaos and other: node 3 is in sync" in texts
     assert len(texts) < 150
 
 

@@ -60,7 +60,7 @@ def test_a_broken_link_counts_only_the_changes_at_its_ends() -> None:
     note = link_note(frozenset({1, 3}), [*FAILOVER, handed_over, elsewhere], since_ms=10_000)
     assert note.text == (
         "the link between nodes 1,3 broke: node 2 took over 1 partition; "
-        "acks=all waited in 1 partition for up to 3.0s"
+        "writes with acks=all waited in 1 partition for up to 3.0s"
     )
 
 

@@ -26,7 +26,7 @@ ELECTION_MS_MAX: Final = 5000  # After this time, a search for a controller is a
 # A failure counts as watched if the last sign of life is at most this much older.
 WATCHED_MS: Final = 12_000
 REGISTRATION_MS_MAX: Final = 3000  # From a restarted node's first answer to its record in the log.
-SIGNS_KEPT: Final = 128  # For each node.
+ALIVE_TIMES_KEPT: Final = 128  # For each node.
 ABSENCES_KEPT: Final = 200
 
 
@@ -40,7 +40,7 @@ class _GuidedBrokers(Brokers):
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
-        self.retry_s = 0.0  # The next look is the retry.
+        self.retry_s = 0.0  # The next poll is the retry.
         self.asked: Mapping[int, Address] = {}
         self.source: int | None = None
         self.silent: frozenset[int] = frozenset()
@@ -58,13 +58,13 @@ class _GuidedBrokers(Brokers):
         return self.asked.get(node_id) or super()._address(node_id)
 
     def _leave_stale_broker(self) -> None:
-        """Do nothing: the witness has compared the brokers, and chosen one."""
+        """Do nothing: the poller has compared the brokers, and chosen one."""
 
 
-class Witness:
+class ClusterPoller:
     """Looks at a cluster again and again, and remembers who was absent when. For one thread.
 
-    After a look, `brokers` asks a node that reaches the active controller, if there is one.
+    After a poll, `brokers` asks a node that reaches the active controller, if there is one.
     """
 
     def __init__(
@@ -80,11 +80,13 @@ class Witness:
         self._finds_brokers = addresses is None
         self._patience_s = patience_s or session.patience_s
         self.controllers: dict[int, int] = {}  # The leader of each term that was seen.
-        self.errors: dict[int, str] = {}  # Why each silent node has not answered the last look.
+        self.errors: dict[int, str] = {}  # Why each silent node has not answered the last poll.
         self._ended: deque[Absence] = deque(maxlen=ABSENCES_KEPT)
         self._open: dict[int | None, Absence] = {}
         # When each node was known to work with the quorum. None stands for the quorum itself.
-        self._signs_ms: dict[int | None, deque[int]] = defaultdict(lambda: deque(maxlen=SIGNS_KEPT))
+        self._alive_times_ms: dict[int | None, deque[int]] = defaultdict(
+            lambda: deque(maxlen=ALIVE_TIMES_KEPT)
+        )
         self._lost: Absence | None = None  # Since when no controller has answered.
         self._lost_ms = 0  # When that was noticed.
         self._quorum: Any = None  # The last DescribeQuorum response.
@@ -118,11 +120,11 @@ class Witness:
         """Forget the absences that have ended, such as those of a start."""
         self._ended.clear()
 
-    def briefly(self) -> AbstractContextManager[None]:
+    def short_deadline(self) -> AbstractContextManager[None]:
         """Limit the requests of a block to the time that a node has for an answer."""
         return until(monotonic_s() + limited(self._patience_s))
 
-    def look(self) -> Evidence:
+    def poll(self) -> Evidence:
         """Ask all nodes at once. Raises ClientError if the brokers of the cluster are unknown."""
         brokers = self._brokers
         if not brokers.asked:
@@ -134,41 +136,43 @@ class Witness:
         brokers.silent = frozenset(outcomes.keys() - answers.keys())
         brokers.source = max(sorted(answers), key=lambda node: _rank(answers[node]), default=None)
         if answers:
-            with suppress(ClientError), self.briefly():
+            with suppress(ClientError), self.short_deadline():
                 self._list_brokers()
         if brokers.asked.keys() != outcomes.keys():
-            return self.look()  # A broker has joined or left.
+            return self.poll()  # A broker has joined or left.
         return self._judge(answers, asked_ms=asked_ms)
 
-    def settled_look(self) -> Evidence:
-        """Like `look`, but wait for the end of an election. For callers that look only once."""
-        while (evidence := self.look()).is_electing:
+    def poll_until_settled(self) -> Evidence:
+        """Like `poll`, but wait for the end of an election. For callers that look only once."""
+        while (evidence := self.poll()).is_electing:
             time.sleep(RETRY_PAUSE_S)
         return evidence
 
     def is_unchanged(self) -> bool:
         """Ask with one request whether the quorum works, and has committed nothing since."""
         before = self._quorum
-        with suppress(ClientError), self.briefly():
+        with suppress(ClientError), self.short_deadline():
             quorum = describe_quorum(self._brokers.client())
             if before is not None and quorum.high_watermark == before.high_watermark:
-                self._signs_ms[None].append(self._now_ms())
+                self._alive_times_ms[None].append(self._now_ms())
                 self._note_contacts(quorum)
                 return True
         return False
 
     def note_alive(self, node_id: int, *, time_ms: int) -> None:
         """Note that a node has worked until this time, by this machine's clock."""
-        self._signs_ms[node_id].append(time_ms + self._ahead_ms)
+        self._alive_times_ms[node_id].append(time_ms + self._ahead_ms)
 
     def failure_time_ms(self, node_id: int, *, before_ms: int) -> int | None:
         """Return when a node last worked before the log noted its failure, if that was watched."""
         for absence in reversed(self.absences):
             end_ms = (absence.until_ms or before_ms) + REGISTRATION_MS_MAX
             is_cause = absence.node == node_id and absence.since_ms <= before_ms <= end_ms
-            if is_cause and absence.is_whole:
+            if is_cause and absence.is_start_known:
                 return absence.since_ms
-        signs = (each for each in self._signs_ms[node_id] if 0 <= before_ms - each <= WATCHED_MS)
+        signs = (
+            each for each in self._alive_times_ms[node_id] if 0 <= before_ms - each <= WATCHED_MS
+        )
         return max(signs, default=None)
 
     def _now_ms(self) -> int:
@@ -185,7 +189,7 @@ class Witness:
     def _ask(self, node_id: int) -> _Answer | None:
         """Return None if the node does not answer."""
         try:
-            with self.briefly():
+            with self.short_deadline():
                 client = self._brokers.own_client(node_id)
                 client.request(ApiKey.API_VERSIONS, CLIENT_SOFTWARE)
         except ClientError as error:
@@ -199,10 +203,10 @@ class Witness:
             return _Answer(reaches_controller=True)  # A cluster with ZooKeeper has no voters.
         asked_ms = wall_ms()
         try:
-            with self.briefly():
+            with self.short_deadline():
                 quorum = describe_quorum(client)
         except Refused as error:
-            # Brokers forward this request unchecked. So the active controller refuses a right.
+            # Brokers forward this request unchecked. So a denial comes from the active controller.
             has_none = is_retriable(error) or error.code == Code.REQUEST_TIMED_OUT
             return _Answer(reaches_controller=not has_none)
         except ClientError:
@@ -223,9 +227,9 @@ class Witness:
         conditions = dict.fromkeys(self._brokers.silent, SILENT)
         for node_id, answer in answers.items():
             if answer.reaches_controller:
-                self._signs_ms[node_id].append(asked_ms)
+                self._alive_times_ms[node_id].append(asked_ms)
             elif best.reaches_controller and node_id not in self._unfenced:
-                # The heartbeats of an unfenced broker arrive. Its request has met an election.
+                # Only a fenced broker is cut off. Another one probably asked during an election.
                 conditions[node_id] = CUT_OFF
         absences = {
             node_id: self._absence(condition, node_id, asked_ms=asked_ms, quorum=best.quorum)
@@ -245,8 +249,8 @@ class Witness:
 
     def _note_contacts(self, quorum: Any) -> None:
         for node_id, time_ms in _contacts_ms(quorum).items():
-            if time_ms not in self._signs_ms[node_id]:
-                self._signs_ms[node_id].append(time_ms)
+            if time_ms not in self._alive_times_ms[node_id]:
+                self._alive_times_ms[node_id].append(time_ms)
 
     def _absence(
         self, condition: str, node_id: int | None, *, asked_ms: int, quorum: Any = None
@@ -256,17 +260,17 @@ class Witness:
         if known is not None and known.condition == condition:
             return known
         if known is not None:
-            return Absence(condition, node_id, asked_ms, is_whole=True)
-        sign_ms = max(self._signs_ms[node_id], default=0)
+            return Absence(condition, node_id, asked_ms, is_start_known=True)
+        sign_ms = max(self._alive_times_ms[node_id], default=0)
         is_reported = quorum is not None and node_id in _contacts_ms(quorum)
         if is_reported or asked_ms - sign_ms <= WATCHED_MS:
-            return Absence(condition, node_id, min(sign_ms, asked_ms), is_whole=True)
-        return Absence(condition, node_id, asked_ms, is_whole=False)
+            return Absence(condition, node_id, min(sign_ms, asked_ms), is_start_known=True)
+        return Absence(condition, node_id, asked_ms, is_start_known=False)
 
     def _outage(self, *, has_quorum: bool, asked_ms: int) -> Absence | None:
         """Return None if there is a quorum, or if its voters may still be holding an election."""
         if has_quorum:
-            self._signs_ms[None].append(asked_ms)
+            self._alive_times_ms[None].append(asked_ms)
             self._lost = None
             return None
         if self._lost is None:
