@@ -1,13 +1,14 @@
-"""The screens of a command with --watch."""
+"""What commands show about nodes that do not answer: a warning, and the screens of --watch."""
 
 from __future__ import annotations
 
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
-from raftlog.client.errors import Unreachable
+from raftlog.client.errors import ClientError, Unreachable
 
 from .output import print_text, print_warning
 
@@ -26,6 +27,16 @@ def clear_screen() -> None:
     if sys.stdout.isatty():
         sys.stdout.write(CLEAR_SCREEN)
         sys.stdout.flush()
+
+
+def warn_if_unconfirmed(session: Session) -> None:
+    """Say why the metadata that a command has printed may be out of date, if it may."""
+    from raftlog.admin.poller import ClusterPoller
+
+    with suppress(ClientError), ClusterPoller(session) as poller:
+        evidence = poller.poll_until_settled()
+        if not evidence.confirms_metadata:
+            print_warning(f"warning: this may be out of date: {evidence.problem}")
 
 
 def watch_cluster(

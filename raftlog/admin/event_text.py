@@ -208,7 +208,7 @@ def _owner(event: ClusterEvent) -> str:
     if event.topic is not None:
         return f"topic {event.topic}"
     if event.group is not None:
-        return f"group {event.group}"
+        return f"group {_in_one_line(event.group)}"
     return "all nodes" if event.node is None else f"node {event.node}"
 
 
@@ -222,7 +222,12 @@ def _tally(changes: Iterable[str]) -> str:
 
 def _some(names: Sequence[str]) -> str:
     rest = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
-    return ", ".join(names[:NAMED_MAX]) + rest
+    return _in_one_line(", ".join(names[:NAMED_MAX])) + rest
+
+
+def _in_one_line(name: str) -> str:
+    """The name of a group or a user could otherwise imitate another event."""
+    return name.replace("\n", "\\n")
 
 
 def _id(node_id: int | None) -> str:

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from fnmatch import fnmatchcase
 from typing import Final
 
-from raftlog.client.errors import Unreachable
+from raftlog.client.errors import InvalidArgument, Unreachable
 from raftlog.protocol.history import ClusterEvent, Kind
 from raftlog.system.clocks import wall_ms
 
@@ -61,12 +61,15 @@ def selection_of(
     until: datetime | timedelta | str | int | None,
 ) -> Selection:
     """Raises InvalidArgument."""
-    return Selection(
+    selection = Selection(
         topics=tuple(names_of(topics, "topic")),
         node=None if node is None else node_id_of(node),
         since_ms=0 if since is None else timestamp_of(since, "the start"),
         until_ms=None if until is None else timestamp_of(until, "the end"),
     )
+    if selection.until_ms is not None and selection.until_ms < selection.since_ms:
+        raise InvalidArgument(f"the end, {until}, is before the start, {since}")
+    return selection
 
 
 def _nodes_of(event: ClusterEvent) -> set[int | None]:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.admin.queries.offsets import known_bounds
 from raftlog.client.brokers import Brokers, leaders_or_errors
-from raftlog.client.errors import AlreadyExists, ClientError, InvalidArgument
+from raftlog.client.errors import AlreadyExists, ClientError, InvalidArgument, NotAuthorized
 from raftlog.client.lookups import addresses_in
 from raftlog.client.parallel import both
 from raftlog.client.program_warnings import warn_program
@@ -393,6 +393,8 @@ def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescript
 
     def description_of(topic: Fields) -> TopicDescription | ClientError:
         own = configs[Resource(TOPIC, topic.name)]
+        if isinstance(own, NotAuthorized):
+            return NotAuthorized(own.code, f"this also needs the right describe-configs: {own}")
         if isinstance(own, ClientError):
             return own
         return TopicDescription(

@@ -122,8 +122,11 @@ class Timeline:
         yield Lane("Quorum", "controller", controllers + self._absence_bars(None))
         if leaderless := self._bars([_leaderless_look(step) for step in self._steps]):
             yield Lane("Partitions", "no leader", leaderless)
+        # A user who may not see the controllers does not see when a node was fenced either.
+        has_states = any(step.controller for step in self._steps)
         for node in node_ids:
-            states = self._bars([_state_look(step, node) for step in self._steps])
+            looks = [_state_look(step, node) if has_states else None for step in self._steps]
+            states = self._bars(looks)
             yield Lane(f"Node {node}", "state", states + self._absence_bars(node))
             yield Lane(
                 "", "leader of", self._bars([_leads_look(each, node) for each in self._steps])

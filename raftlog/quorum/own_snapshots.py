@@ -149,7 +149,12 @@ class OwnSnapshots:
     def _finish(self, writer: SnapshotWriter, in_use: Collection[SnapshotId]) -> None:
         # A node that is receiving an older snapshot needs the entries after it. Otherwise it would
         # never catch up.
-        cut = 0 if self._is_early else min((writer.snapshot.id, *in_use)).end_offset
+        needed = [writer.snapshot.id, *in_use]
+        previous = self._store.latest
+        if previous is not None and self._bytes_between > EARLY_BYTES_MIN:
+            # `cluster history` replays the log from a snapshot. It must not lose all at once.
+            needed.append(previous.id)
+        cut = 0 if self._is_early else min(needed).end_offset
         is_durable = self._raft.guards.snapshot_durable_first
         if not is_durable:
             # This order is unsafe. Only tests use it, to show that the guard is needed.

@@ -10,12 +10,13 @@ from unittest import mock
 
 import pytest
 
-from raftlog import Admin, Refused
+from raftlog import Admin, InvalidArgument, Refused
 from raftlog.admin.event_text import sentence_of
 from raftlog.admin.queries import history as queries
 from raftlog.controller import history as controller_history
 from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.frames import MalformedFrame
+from raftlog.quorum import own_snapshots
 from raftlog.server.dispatch.router import Router
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -76,6 +77,8 @@ def test_every_node_tells_who_took_over_and_why() -> None:
                 return told[fenced + 1] in output and "no active controller" in warning
 
             eventually(warns)
+            _, warning = run_here("cluster", "describe", "-b", survivor)
+            assert "may be out of date: no quorum" in warning
 
 
 def test_the_history_can_be_followed_and_cut_by_time(cluster: Cluster, admin: Admin) -> None:
@@ -91,6 +94,9 @@ def test_the_history_can_be_followed_and_cut_by_time(cluster: Cluster, admin: Ad
     assert "topic second is created" in story(admin, since=created.time_ms)
     assert "topic second is created" not in story(admin, until=created.time_ms, follow=True)
     assert story(admin, since=created.time_ms + 1) == []
+    with pytest.raises(InvalidArgument, match="before the start"):
+        story(admin, since="now", until="-1h")
+    assert "no event" in run_here("cluster", "history", "scond", "-b", cluster.bootstrap_servers)[1]
     output, _ = run_here("cluster", "history", "second", "--json", "-b", cluster.bootstrap_servers)
     assert [json.loads(line)["kind"] for line in output.splitlines()] == [
         "begin",
@@ -140,6 +146,21 @@ def test_the_history_says_where_it_begins_after_a_snapshot(tmp_path: Path) -> No
     assert told[-1] in dumped
 
 
+def test_a_cut_of_the_log_leaves_the_latest_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(own_snapshots, "EARLY_BYTES_MIN", 1000)
+    settings = {"metadata.log.max.record.bytes.between.snapshots": 4096}
+    with (
+        Cluster(1, settings) as cluster,
+        Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin,
+    ):
+        admin.create_topic("t")
+        for number in range(100):
+            admin.alter_configs("topic", "t", configs={"retention.ms": 10**9 + number})
+            begin, *changes = admin.cluster_history()
+            assert len(changes) > 5
+    assert begin.offset > 0
+
+
 def test_a_cluster_without_a_history_says_so() -> None:
     dispatch = Router.dispatch
 
@@ -160,3 +181,17 @@ def test_a_cluster_without_a_history_says_so() -> None:
             pytest.raises(Refused, match="can't tell its history: only raftlog"),
         ):
             story(admin)
+
+
+def test_a_newer_broker_answers_in_place_of_an_older_one() -> None:
+    dispatch = Router.dispatch
+
+    def dispatch_by_node(router, context, body, **options):
+        if context.api_key == ApiKey.RAFTLOG_READ_HISTORY and router._identity[1] == 1:
+            raise MalformedFrame("not supported")
+        return dispatch(router, context, body, **options)
+
+    with mock.patch.object(Router, "dispatch", dispatch_by_node), Cluster(2) as cluster:
+        older, _ = cluster.bootstrap_servers.split(",")
+        with Admin(older, timeout_s=WAIT_S) as admin:
+            assert "node 2 has registered as a broker" in story(admin)

@@ -18,13 +18,20 @@ from tests.waiting import eventually
 TOPIC: Final = "clicks"
 PARTITIONS: Final = 3
 ANSWERS_TOO_EARLY: Final = """
-from raftlog.records.publishing import publisher
+import copy
+from raftlog.records.publishing.shared_producer import SharedProducer
 from raftlog_cli.__main__ import main
 
-async def skip(call, delivery):
-    pass
+submit = SharedProducer.submit
 
-publisher.Call._await_answers = skip
+def submit_a_copy(producer, delivery):
+    queued = copy.copy(delivery)
+    for piece in queued.pieces:
+        piece.delivery = queued
+    submit(producer, queued)
+    delivery.is_done = True
+
+SharedProducer.submit = submit_a_copy
 main()
 """
 

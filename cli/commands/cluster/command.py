@@ -23,6 +23,7 @@ from ...terminal.output import (
     print_text,
     with_former_names,
 )
+from ...terminal.watching import warn_if_unconfirmed
 
 app = typer.Typer(help="Show the cluster and its brokers.", no_args_is_help=True)
 
@@ -32,6 +33,8 @@ def describe(session: CommandSession) -> None:
     """Show the cluster's id, its active controller, its brokers and the partitions on each."""
     with connect(ClusterAdmin, session) as admin:
         cluster = admin.describe_cluster()
+    if cluster.controller is None:
+        warn_if_unconfirmed(session)
     rows = [
         broker_row(each)
         | {name: getattr(each, name) for name in ("machine", "leads", "replicas", "in_sync")}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 
@@ -79,6 +79,8 @@ def history(
         printer.show(selection.of(reader.read()))
         if not reader.has_controller:
             print_warning(f"warning: {MAY_BE_INCOMPLETE}")
+        if not follow and not printer.has_shown_change:
+            print_warning("no event that you may see matches")
         if follow:
             had_controller = reader.has_controller
             for events in new_events(reader, selection):
@@ -94,14 +96,23 @@ class _Printer:
         self._as_json = as_json
         self._is_detailed = is_detailed
         self._day = ""
+        self.has_shown_change = False
 
     def show(self, events: Iterable[ClusterEvent]) -> None:
+        events = self._noted(events)
         if self._as_json:
             for event in events:
                 print_json(asdict(event))
         else:
             self._show_lines(events)
         sys.stdout.flush()
+
+    def _noted(self, events: Iterable[ClusterEvent]) -> Iterator[ClusterEvent]:
+        from raftlog.protocol.history import Kind
+
+        for event in events:
+            self.has_shown_change |= event.kind != Kind.BEGIN
+            yield event
 
     def _show_lines(self, events: Iterable[ClusterEvent]) -> None:
         from raftlog.admin.event_text import clock_time, lines_of, local_time

@@ -38,7 +38,7 @@ from ...terminal.output import (
     print_warning,
     with_former_names,
 )
-from ...terminal.watching import watch_cluster
+from ...terminal.watching import warn_if_unconfirmed, watch_cluster
 
 LINES_AROUND_ROWS: Final = 12  # Of one topic on the screen of --watch.
 ROWS_SHOWN_MIN: Final = 3
@@ -153,7 +153,16 @@ def describe(
             as_json=session.as_json,
         )
     with Brokers(session) as brokers:
-        show_all(session, describe_all(brokers, names))
+        topics = describe_all(brokers, names)
+    show_all(session, topics)
+    if any(isinstance(topic, TopicDescription) and _has_silent_replica(topic) for topic in topics):
+        warn_if_unconfirmed(session)
+
+
+def _has_silent_replica(topic: TopicDescription) -> bool:
+    """True if a replica that counts as in sync has not answered."""
+    positions = (position for partition in topic.partitions for position in partition.positions)
+    return any(position.in_sync and position.end_offset is None for position in positions)
 
 
 def describe_all(brokers: Brokers, names: list[str]) -> list[TopicDescription | ClientError]:

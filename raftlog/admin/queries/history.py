@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import NoAnswer, Refused, Unreachable
+from raftlog.client.errors import ClientError, NoAnswer, Refused, Unreachable
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey, Code
 from raftlog.protocol.history import EARLIEST, LATEST, VERSION, ClusterEvent
@@ -20,10 +20,7 @@ from .cluster import is_raftlog
 POLL_S: Final = 0.25
 # One failover takes several entries. They are gathered for up to this long, to be printed together.
 GATHER_S_MAX: Final = 1.0
-# A new snapshot has removed what the node was reading, or a broker has found no controller.
-REPEATED_CODES: Final = frozenset(
-    {Code.OFFSET_OUT_OF_RANGE, Code.SNAPSHOT_NOT_FOUND, Code.REQUEST_TIMED_OUT, Code.NOT_CONTROLLER}
-)
+ASKED_MAX: Final = 5  # The further brokers that are asked if the first one can't answer.
 _DECODER: Final = msgspec.json.Decoder(ClusterEvent)
 
 
@@ -45,6 +42,7 @@ class HistoryReader:
         self._since_ms = since_ms
         self._offset = LATEST if only_new else EARLIEST
         self._cluster_id: str | None = None
+        self._node_id: int | None = None  # The broker to ask first. None stands for any.
 
     def read(self) -> Iterator[ClusterEvent]:
         """Yield the events since the last call, up to the committed end.
@@ -61,6 +59,8 @@ class HistoryReader:
             self._cluster_id = response.cluster_id
             self._offset = response.next_offset or self._offset  # An empty log has no beginning.
             self.has_controller = response.has_controller
+            if not response.has_controller:
+                self._node_id = None  # The client then leaves a broker that is cut off.
             yield from _DECODER.decode_lines(response.events)
             if response.next_offset >= response.end_offset:
                 return
@@ -81,35 +81,56 @@ class HistoryReader:
                 return events
 
     def _ask(self) -> Any:
+        """Ask the last broker that has answered, and then the others.
+
+        A broker may run an older release, or may wait in vain for a controller.
+        """
         if self._cluster_id is None and not is_raftlog(self._brokers):
             raise _no_history("only raftlog shows its metadata log to clients")
+        errors: list[ClientError] = []
+        for node_id in self._candidates():
+            try:
+                response = self._ask_broker(node_id)
+            except ClientError as error:
+                errors.append(error)
+            else:
+                self._node_id = node_id
+                return response
+        self._node_id = None
+        if self._cluster_id is None and all(isinstance(each, NoHistory) for each in errors):
+            raise errors[0]
+        raise Unreachable(f"no node tells the history ({errors[0]}); `raftlog doctor` says why")
+
+    def _candidates(self) -> Iterator[int | None]:
+        yield self._node_id
+        yield from [each for each in self._brokers.node_ids() if each != self._node_id][:ASKED_MAX]
+
+    def _ask_broker(self, node_id: int | None) -> Any:
         try:
-            response = self._send()
+            response = self._send(node_id)
         except NoAnswer:
             raise
         except Unreachable:
-            response = self._send_again()
-        if response.error_code in REPEATED_CODES:
-            raise Unreachable("no controller answers; `raftlog doctor` says why")
+            response = self._send_again(node_id)
         if response.error_code == Code.UNSUPPORTED_VERSION:
             raise _no_history("its active controller runs raftlog 0.6.0 or older")
         check(response.error_code)
         return response
 
-    def _send(self) -> Any:
+    def _send(self, node_id: int | None) -> Any:
         request = {"start_offset": self._offset, "since_ms": self._since_ms}
-        client = self._brokers.client()
+        client = self._brokers.client(node_id)
         return client.request_unadvertised(ApiKey.RAFTLOG_READ_HISTORY, VERSION, request)
 
-    def _send_again(self) -> Any:
+    def _send_again(self, node_id: int | None) -> Any:
         """Tell a broker that has stopped from an older one, which closes the connection, too."""
-        client = self._brokers.client()
+        client = self._brokers.client(node_id)
         try:
-            return self._send()
+            return self._send(node_id)
         except NoAnswer:
             raise
         except Unreachable:
-            again = self._brokers.client()
+            again = self._brokers.client(node_id)
             again.supported_versions()
             if again.server != client.server:
                 raise

@@ -60,6 +60,11 @@ def test_changes_at_different_times_do_not_share_a_line():
     assert len(texts([moved(number, time_ms=number * 60_000) for number in range(5)])) == 5
 
 
+def test_a_name_can_not_imitate_another_line():
+    event = ClusterEvent(1, 1, Kind.CONFIGS, group="a\nb", names=("c\nd",))
+    assert texts([event]) == ["group a\\nb: c\\nd changed"]
+
+
 def test_a_later_release_and_a_wrong_clock_break_nothing():
     assert texts([ClusterEvent(1, 1, "{new}")]) == [
         "an event that this release does not know: {new}"
