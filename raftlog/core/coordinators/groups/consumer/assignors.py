@@ -13,8 +13,11 @@ subscribers are divided in the same way.
 
 from __future__ import annotations
 
+from bisect import bisect_right, insort
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from heapq import heapify, heapreplace
+from itertools import accumulate
+from operator import attrgetter
 from typing import Final, NamedTuple, TypeAlias
 
 from raftlog.core.coordinators.groups.consumer.records import Partitions
@@ -22,6 +25,7 @@ from raftlog.ids import TopicId
 
 UNIFORM: Final = "uniform"
 RANGE: Final = "range"
+_NO_OWNER: Final = -1
 
 Place: TypeAlias = tuple[TopicId, int]  # A topic id and a partition number.
 PartitionCounts: TypeAlias = Mapping[TopicId, int]
@@ -58,7 +62,7 @@ def assign_uniform(
     if len(subscriptions) <= 1:
         _balance_homogeneous(owned, span.size)
     else:
-        _balance_heterogeneous(members, owned, span)
+        owned = _balance_heterogeneous(members, owned, span)
     shares = {}
     for member_id, places in owned.items():
         current = members[member_id].current
@@ -84,14 +88,15 @@ def assign_range(
     order = sorted(
         members, key=lambda member_id: _range_order(member_id, members[member_id].instance_id)
     )
-    for topic_id in _topics({member.topics for member in members.values()}):
-        subscribers = [member_id for member_id in order if topic_id in members[member_id].topics]
+    subscriptions = [members[member_id].topics for member_id in order]
+    topics = _topics(set(subscriptions))
+    for topic_id, subscribers in zip(topics, _subscribers(topics, subscriptions), strict=True):
         quota, extra = divmod(counts[topic_id], len(subscribers))
         start = 0
-        for index, member_id in enumerate(subscribers):
+        for index, member in enumerate(subscribers):
             end = start + quota + (index < extra)
             if end > start:
-                shares[member_id][topic_id] = frozenset(range(start, end))
+                shares[order[member]][topic_id] = frozenset(range(start, end))
             start = end
     return dict(shares)
 
@@ -104,7 +109,18 @@ def _range_order(member_id: str, instance_id: str | None) -> tuple[bool, str]:
 
 
 def _topics(subscriptions: Iterable[frozenset[TopicId]]) -> list[TopicId]:
-    return sorted(frozenset[TopicId]().union(*subscriptions))
+    return sorted(frozenset[TopicId]().union(*subscriptions), key=attrgetter("int"))
+
+
+def _subscribers(
+    topics: Sequence[TopicId], subscriptions: Sequence[frozenset[TopicId]]
+) -> list[list[int]]:
+    """Return the subscribers of each topic, as ascending indexes into `subscriptions`."""
+    found: dict[int, list[int]] = {topic_id.int: [] for topic_id in topics}
+    for member, subscription in enumerate(subscriptions):
+        for topic_id in subscription:
+            found[topic_id.int].append(member)
+    return list(found.values())
 
 
 class _Span(NamedTuple):
@@ -114,53 +130,59 @@ class _Span(NamedTuple):
     """
 
     topics: tuple[TopicId, ...]  # Ascending.
-    ranges: Mapping[TopicId, range]
-    size: int
+    starts: Sequence[int]  # The first place of each topic, and then the end of the last one.
 
     @classmethod
     def of(cls, topics: Sequence[TopicId], counts: PartitionCounts) -> _Span:
-        ranges = {}
-        end = 0
-        for topic_id in topics:
-            ranges[topic_id] = range(end, end + counts[topic_id])
-            end += counts[topic_id]
-        return cls(tuple(topics), ranges, end)
+        starts = accumulate((counts[topic_id] for topic_id in topics), initial=0)
+        return cls(tuple(topics), list(starts))
+
+    @property
+    def size(self) -> int:
+        return self.starts[-1]
+
+    def ranges(self) -> list[range]:
+        """Return the places of each topic."""
+        return list(map(range, self.starts, self.starts[1:]))
 
     def grouped(self, places: Iterable[int]) -> Partitions:
         """Convert places back to partition numbers, grouped by topic."""
-        numbers: dict[TopicId, set[int]] = {}
-        found: set[int] = set()
+        numbers: dict[int, list[int]] = {}
+        found: list[int] = []
         start = end = 0
         for place in sorted(places):
             if place >= end:
-                topic_id = next(
-                    topic_id for topic_id in self.topics if place in self.ranges[topic_id]
-                )
-                start = self.ranges[topic_id].start
-                end = self.ranges[topic_id].stop
-                found = numbers[topic_id] = set()
-            found.add(place - start)
-        return {topic_id: frozenset(found) for topic_id, found in numbers.items()}
+                index = bisect_right(self.starts, place) - 1
+                start = self.starts[index]
+                end = self.starts[index + 1]
+                found = numbers[index] = []
+            found.append(place - start)
+        return {self.topics[index]: frozenset(found) for index, found in numbers.items()}
 
 
 def _kept(members: Mapping[str, AssignedMember], span: _Span) -> dict[str, list[int]]:
-    """Return the places that each member can keep from its last target assignment.
+    """Return the places that each member can keep from its last target assignment, ascending.
 
     These are the partitions that still exist, in topics that the member still subscribes to.
     """
+    ranges = {
+        topic_id.int: places for topic_id, places in zip(span.topics, span.ranges(), strict=True)
+    }
     taken = bytearray(span.size)
     kept: dict[str, list[int]] = {}
     for member_id in sorted(members):
         member = members[member_id]
         places = kept[member_id] = []
-        for topic_id in sorted(member.current) if len(member.current) > 1 else member.current:
+        for topic_id, numbers in member.current.items():
             if topic_id not in member.topics:
                 continue
-            span_of_topic = span.ranges[topic_id]
-            for number in sorted(member.current[topic_id]):
-                if number < len(span_of_topic) and not taken[span_of_topic.start + number]:
-                    taken[span_of_topic.start + number] = True
-                    places.append(span_of_topic.start + number)
+            topic = ranges[topic_id.int]
+            for number in numbers:
+                place = topic.start + number
+                if place < topic.stop and not taken[place]:
+                    taken[place] = True
+                    places.append(place)
+        places.sort()
     return kept
 
 
@@ -189,7 +211,7 @@ def _balance_homogeneous(owned: dict[str, list[int]], size: int) -> None:
     turn = 0
     # Deal the free partitions round robin, in the order of topics, so that each topic is spread
     # over the members.
-    for place in _free(owned, range(size)):
+    for place in _free(owned, size):
         turn %= len(underloaded)
         member_id = underloaded[turn]
         owned[member_id].append(place)
@@ -199,61 +221,102 @@ def _balance_homogeneous(owned: dict[str, list[int]], size: int) -> None:
             turn += 1
 
 
-def _free(owned: Mapping[str, list[int]], places: Iterable[int]) -> list[int]:
+def _free(owned: Mapping[str, list[int]], size: int) -> list[int]:
     taken = frozenset[int]().union(*owned.values())
-    return [place for place in places if place not in taken]
+    return [place for place in range(size) if place not in taken]
 
 
 def _balance_heterogeneous(
-    members: Mapping[str, AssignedMember], owned: dict[str, list[int]], span: _Span
-) -> None:
-    """Balance `owned` in place, for members with different subscriptions.
+    members: Mapping[str, AssignedMember], kept: Mapping[str, list[int]], span: _Span
+) -> dict[str, list[int]]:
+    """Return the places of members with different subscriptions, ascending.
 
     First give each free partition to its least loaded subscriber. Then move partitions, topic by
     topic, until no move improves the balance.
     """
-    subscribers = {
-        topic_id: [member_id for member_id in owned if topic_id in members[member_id].topics]
-        for topic_id in span.topics
-    }
+    member_ids = sorted(members)
+    subscribers = _subscribers(span.topics, [members[member_id].topics for member_id in member_ids])
+    topics = list(map(_Topic, span.ranges(), subscribers))
+    balance = _Balance([kept[member_id] for member_id in member_ids], span.size)
     # Topics with few subscribers go first, because they leave the least choice.
-    ordered = sorted(span.topics, key=lambda topic_id: (len(subscribers[topic_id]), topic_id))
-    for topic_id in ordered:
-        loads = [(len(owned[member_id]), member_id) for member_id in subscribers[topic_id]]
-        heapify(loads)
-        for place in _free(owned, span.ranges[topic_id]):
-            load, least = loads[0]
-            owned[least].append(place)
-            heapreplace(loads, (load + 1, least))
+    for topic in sorted(topics, key=lambda topic: len(topic.subscribers)):
+        balance.fill(topic)
 
     # Each move reduces the sum of the squares of the loads, so this loop ends.
     has_moved = True
     while has_moved:
         has_moved = False
-        for topic_id in span.topics:
-            has_moved |= _level(span.ranges[topic_id], subscribers[topic_id], owned)
+        for topic in topics:
+            has_moved |= balance.level(topic)
+
+    owned: dict[str, list[int]] = {member_id: [] for member_id in member_ids}
+    for place, member in enumerate(balance.owners):
+        owned[member_ids[member]].append(place)
+    return owned
 
 
-def _level(topic: range, subscribers: list[str], owned: dict[str, list[int]]) -> bool:
-    """Move a topic's partitions from its most loaded owner to its least loaded subscriber.
+class _Topic(NamedTuple):
+    places: range
+    subscribers: Sequence[int]
 
-    Stop when their loads differ by less than two. Return True if any partition moved.
+
+class _Balance:
+    """The owner of each place, and the load of each member. A member is its index in id order.
+
+    A member's rank is its load times the number of members, plus its index. So ranks sort by load
+    and then by member id, and compare much faster than such pairs.
     """
-    has_moved = False
-    places = {
-        member_id: [place for place in owned[member_id] if place in topic]
-        for member_id in subscribers
-    }
-    while True:
-        owners = [member_id for member_id in subscribers if places[member_id]]
-        if not owners:
-            return has_moved
-        most = max(owners, key=lambda member_id: (len(owned[member_id]), member_id))
-        least = min(subscribers, key=lambda member_id: (len(owned[member_id]), member_id))
-        if len(owned[most]) - len(owned[least]) < 2:
-            return has_moved
-        place = max(places[most])
-        for by_member in (places, owned):
-            by_member[most].remove(place)
-            by_member[least].append(place)
-        has_moved = True
+
+    def __init__(self, kept: Sequence[Sequence[int]], size: int) -> None:
+        self.owners = [_NO_OWNER] * size
+        self._step = len(kept)  # What one partition adds to a rank.
+        self._ranks = [len(places) * self._step + member for member, places in enumerate(kept)]
+        for member, places in enumerate(kept):
+            for place in places:
+                self.owners[place] = member
+
+    def fill(self, topic: _Topic) -> None:
+        """Give each free partition of a topic to its least loaded subscriber."""
+        free = [place for place in topic.places if self.owners[place] == _NO_OWNER]
+        if not free:
+            return
+        ranks = self._ranks
+        heap = [ranks[member] for member in topic.subscribers]
+        heapify(heap)
+        for place in free:
+            least = self.owners[place] = heap[0] % self._step
+            ranks[least] += self._step
+            heapreplace(heap, ranks[least])
+
+    def level(self, topic: _Topic) -> bool:
+        """Move a topic's partitions from its most loaded owner to its least loaded subscriber.
+
+        Stop when their loads differ by less than two. Return True if any partition moved.
+        """
+        owners = self.owners[topic.places.start : topic.places.stop]
+        move = self._next_move(owners, topic.subscribers) if owners else None
+        if move is None:
+            return False
+        held: dict[int, list[int]] = {}  # The places of each owner, ascending.
+        for place, member in enumerate(owners, topic.places.start):
+            held.setdefault(member, []).append(place)
+        while move is not None:
+            most, least = move
+            place = held[most].pop()
+            if not held[most]:
+                del held[most]
+            insort(held.setdefault(least, []), place)
+            self.owners[place] = least
+            self._ranks[most] -= self._step
+            self._ranks[least] += self._step
+            move = self._next_move(held, topic.subscribers)
+        return True
+
+    def _next_move(
+        self, owners: Iterable[int], subscribers: Iterable[int]
+    ) -> tuple[int, int] | None:
+        """Return the most loaded owner and the least loaded subscriber, if a move would help."""
+        rank_of = self._ranks.__getitem__
+        load_max, most = divmod(max(map(rank_of, owners)), self._step)
+        load_min, least = divmod(min(map(rank_of, subscribers)), self._step)
+        return (most, least) if load_max - load_min >= 2 else None

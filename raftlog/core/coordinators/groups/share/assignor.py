@@ -58,15 +58,12 @@ def assign_simple(
         ]
         owned = {}
         for member_id in member_ids:
-            known = [
-                (topic_id, numbers)
-                for topic_id, numbers in current.get(member_id, {}).items()
-                if topic_id in start_of
-            ]
+            former = current.get(member_id, {})
+            # The intersection walks the smaller side, which is one topic if subscriptions differ.
             owned[member_id] = sorted(
                 start_of[topic_id] + number
-                for topic_id, numbers in known
-                for number in numbers & assignable[topic_id]
+                for topic_id in former.keys() & start_of.keys()
+                for number in former[topic_id] & assignable[topic_id]
             )
         for member_id, chosen in _share(places, owned).items():
             for index, numbers in groupby(sorted(chosen), partial(_index_of, starts)):

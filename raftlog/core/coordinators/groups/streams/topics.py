@@ -181,8 +181,9 @@ class _Counts:
             for info in each.repartition_sources:
                 count = info.partitions or self._decided[info.name]
                 found[info.name] = info._replace(partitions=count)
+            task_count = self.tasks_of(each)
             for info in each.changelogs:
-                found[info.name] = info._replace(partitions=self.tasks_of(each))
+                found[info.name] = info._replace(partitions=task_count)
         return found
 
 
