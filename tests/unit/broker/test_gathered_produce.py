@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import pathlib
 import random
 import struct
@@ -46,7 +47,9 @@ NEWEST = 13
 class Wire(asyncio.Transport):
     """A connection without a socket: what is sent arrives at once, and each write is kept."""
 
-    def __init__(self, broker: Broker, *, is_fast_path: bool = True) -> None:
+    def __init__(
+        self, broker: Broker, *, is_fast_path: bool = True, may_stall: bool = False
+    ) -> None:
         super().__init__()
         self.writes: list[bytes] = []
         self.is_closed = self.is_paused = False
@@ -59,6 +62,9 @@ class Wire(asyncio.Transport):
             fast_path=broker.fast_path if is_fast_path else None,
         )
         self.connection.connection_made(self)
+        if not may_stall:
+            # Otherwise a busy machine looks like a stalled write, and the next requests wait.
+            self.connection._usual_wait_s = math.inf
         self._versions: dict[int, int] = {}
         self._sent = 0
 
@@ -89,6 +95,7 @@ class Wire(asyncio.Transport):
         data = b"".join(struct.pack(">i", len(request)) + request for request in requests)
         while data:
             space = self.connection.get_buffer(-1)
+            assert space, "the connection takes no more requests"
             part = data[: len(space)]
             data = data[len(space) :]
             space[: len(part)] = part

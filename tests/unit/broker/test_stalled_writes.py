@@ -30,7 +30,7 @@ class Stall:
 
     def __init__(self, leader: Broker, path: str) -> None:
         self.leader = leader
-        self.wire = Wire(leader, is_fast_path=path != "general")
+        self.wire = Wire(leader, is_fast_path=path != "general", may_stall=True)
         self._partitions = (0, 1) if "two" in path else (0,)
 
     def write(self, count: int = 1) -> None:
