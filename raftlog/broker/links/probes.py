@@ -27,11 +27,11 @@ PADDING: Final = bytes(2000)
 
 def _has_ended(error: PeerUnreachable, *, was_connected: bool, waited_s: float) -> bool:
     """True if a probe has failed because the peer's process has ended, and not at a firewall."""
-    if not isinstance(error, PeerClosed):
-        return False  # No connection was made.
-    if waited_s >= REJECTED_WITHIN_S:
-        return True  # The process hung with the unread probe, and then died.
-    return was_connected and not isinstance(error, PeerReset)
+    if isinstance(error, PeerReset):
+        # A late reset comes from a process that hung with the unread probe, and then died.
+        return waited_s >= REJECTED_WITHIN_S
+    # A new connection may have been closed by a proxy that does not reach the peer.
+    return was_connected and isinstance(error, PeerClosed)
 
 
 class Prober:

@@ -146,8 +146,9 @@ class Painter:
         }
         new = (ends for ends in since_ms if ends not in self._broken and ends <= ready)
         self._breaks.extend((ends, since_ms[ends]) for ends in new)
-        # A node that is not ready reports nothing, so its links may still be broken.
-        repaired = {ends for ends in self._broken - since_ms.keys() if ends <= ready}
+        # The links of a node that has sent no report may still be broken.
+        reporting = {node for node in ready if reports[node] is not None}
+        repaired = {ends for ends in self._broken - since_ms.keys() if ends <= reporting}
         noted = repaired.intersection(ends for ends, _ in self._breaks)
         self._repairs.extend(repair_note(ends, time_ms=evidence.time_ms) for ends in noted)
         self._broken = (self._broken - repaired) | since_ms.keys()

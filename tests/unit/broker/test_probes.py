@@ -14,6 +14,7 @@ from raftlog.network.peers import PeerClosed, PeerReset, PeerUnreachable
         pytest.param(PeerReset(), False, 2, True, id="it hung during the handshake"),
         pytest.param(PeerReset(), True, 0.01, False, id="a firewall resets"),
         pytest.param(PeerClosed(), False, 0.01, False, id="a proxy accepts and closes"),
+        pytest.param(PeerClosed(), False, 2, False, id="a proxy gives up later"),
         pytest.param(PeerUnreachable(), False, 2, False, id="a firewall rejects a repeated SYN"),
     ],
 )
