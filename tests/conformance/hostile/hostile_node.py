@@ -187,7 +187,8 @@ def send(
 
     Return None if the node closed the connection or would wait for others.
     """
-    if not half_close:
+    # A node stops replaying its history for a client that has closed its side.
+    if not half_close or api_key == ApiKey.RAFTLOG_READ_HISTORY:
         with (
             socket.create_connection((HOST, port), timeout=ANSWER_TIMEOUT_S) as opened,
             opened.makefile("rb") as stream,
