@@ -14,6 +14,9 @@ from command_line import TIMEOUT_S, Served, command_for, from_json, output, uniq
 
 from raftlog import Admin
 
+# `consume` shows and erases this line only if it runs for long, as on a busy machine.
+PROGRESS_LINE = re.compile(r"\r[^\r\n]*\x1b\[K")
+
 
 class Terminal:
     """Runs commands in a pseudo-terminal."""
@@ -50,7 +53,8 @@ class Terminal:
                     break
                 shown += part
             os.close(ours)
-            return process.wait(TIMEOUT_S), shown.decode(errors="replace")
+            text = shown.decode(errors="replace")
+            return process.wait(TIMEOUT_S), PROGRESS_LINE.sub("", text)
 
 
 @pytest.fixture
@@ -125,8 +129,6 @@ def test_a_command_says_why_it_prints_nothing(terminal: Terminal, admin_cluster:
     topic = unique("quiet")
     output(admin_cluster, "topics", "create", "--if-not-exists", topic, "-p", "1")
     status, shown = terminal.run("consume", topic)
-    # Without the progress, which a busy machine has time to show.
-    shown = re.sub(r"\r[^\r]*\x1b\[K", "", shown)
     assert (status, shown) == (0, "there are no records to print\r\n")
     output(admin_cluster, "produce", topic, "-k", "a", stdin="1\n2\n")
     assert terminal.run("consume", topic, "--key", "b")[1].endswith(
