@@ -48,7 +48,7 @@ class Evidence:
     has_quorum: bool = False
     # The DescribeQuorum response. None without a quorum, or without the right to ask.
     quorum: Any = None
-    absences: Mapping[int, Absence] = field(default_factory=dict)  # Of nodes, and not yet over.
+    absences: Mapping[int, Absence] = field(default_factory=dict)  # The nodes that are absent now.
     outage: Absence | None = None  # None with a quorum, and during an ordinary election.
 
     @property

@@ -25,7 +25,7 @@ from raftlog.quorum.quorum import Quorum, SnapshotId
 from raftlog.quorum.voter_set import voters_in
 from raftlog.slices import in_slices
 
-PAGE_BYTES: Final = 64 * 1024  # Of the log, for one response. These have about 1,500 events.
+PAGE_BYTES: Final = 64 * 1024  # One response covers this much of the log: about 1,500 events.
 EVENTS_PER_STEP: Final = 100
 IMAGES_KEPT_MAX: Final = 16
 IMAGE_KEPT_S: Final = 60.0

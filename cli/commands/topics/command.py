@@ -40,7 +40,7 @@ from ...terminal.output import (
 )
 from ...terminal.watching import warn_if_unconfirmed, watch_cluster
 
-LINES_AROUND_ROWS: Final = 12  # Of one topic on the screen of --watch.
+LINES_AROUND_ROWS: Final = 12  # With --watch, a topic needs these lines besides its table rows.
 ROWS_SHOWN_MIN: Final = 3
 
 app = typer.Typer(

@@ -89,7 +89,8 @@ class MetadataFetcher:
         self._leader_epoch: LeaderEpoch = 0
         self._image = MetadataImage()
         self._task: asyncio.Task[None] | None = None
-        self._problems: dict[NodeId, str] = {}  # Of each controller, since the last response.
+        # Why requests to each controller have failed since the last response.
+        self._problems: dict[NodeId, str] = {}
         self._warn_at_ms: int | None = None
         self.high_watermark: Offset = -1  # From the leader's last response, -1 before the first.
 

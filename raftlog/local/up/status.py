@@ -119,7 +119,12 @@ def _condition_of(evidence: Evidence | None) -> str:
 def _node_status(
     number: int, address: str, view: ClusterView | None, evidence: Evidence | None
 ) -> NodeStatus:
-    state = STOPPED if view is None else READY if number in view.brokers else STARTING
+    if view is None:
+        state = STOPPED
+    elif number in view.brokers:
+        state = READY
+    else:
+        state = STARTING
     return NodeStatus(
         node=number,
         address=address,

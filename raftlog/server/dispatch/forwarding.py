@@ -47,7 +47,7 @@ class Forwarding:
         self._apis = apis
         self._channel = channel
         self._metadata = metadata
-        self.own_controller: Router | None = None  # That of this node, if it has one.
+        self.own_controller: Router | None = None  # None if this node runs no controller.
 
     def limits(self, versions: Mapping[int, tuple[int, int]]) -> Mapping[int, tuple[int, int]]:
         """Return the version range of each forwarded API, given the controller's `versions`.
