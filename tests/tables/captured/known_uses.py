@@ -159,6 +159,9 @@ class Expression(NamedTuple):
     sql: str
     in_postgres: str
     has_window: bool = False
+    # True if it has agreed only in the tame rows. In the others it may give a date before the
+    # year 1, which the manual excludes.
+    is_tame: bool = False
 
 
 class Generator:
@@ -198,11 +201,12 @@ class Generator:
         over = ""
         if use.group.form in ("aggregate", "window"):
             over = " over (partition by id % 3 order by id)"
-        has_window = any(each.has_window for found in filled.values() for each in found)
+        operands = [each for found in filled.values() for each in found]
         return Expression(
             f"({written(use.sql, 0)}{over})",
             f"({written(use.in_postgres, 1)}{over})",
-            has_window or bool(over),
+            has_window=bool(over) or any(each.has_window for each in operands),
+            is_tame=any(each.is_tame for each in operands),
         )
 
     def _choices(

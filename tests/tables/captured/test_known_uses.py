@@ -59,6 +59,7 @@ class Judge:
     def __init__(self, table: LatestRows, ours: Any, theirs: Any) -> None:
         self.wrong: list[str] = []
         self.last_obstacle = ""
+        self.was_tame = False  # True if the last verdict left out the rows with extremes.
         self._ours = ours
         self._theirs = theirs
         self._meanings = {"t": table.meanings}
@@ -89,7 +90,8 @@ class Judge:
         readings = READINGS.get(kind, ("{}", "{}"))
         ours, theirs = map(str.format, readings, expression[:2])
         rest = "group by id % 3 order by id % 3" if form == "ordered set" else "order by t.id"
-        for last_id in (ROW_COUNT, TAME_ROW_COUNT):
+        last_ids = [TAME_ROW_COUNT] if expression.is_tame else [ROW_COUNT, TAME_ROW_COUNT]
+        for last_id in last_ids:
             source = f"from t where id <= {last_id} {rest}"
             try:
                 expected = self._values(self._theirs.execute(f"select {theirs} {source}"), kind)
@@ -103,6 +105,7 @@ class Judge:
             except (psycopg.Error, duckdb.Error, OverflowError) as error:
                 self.last_obstacle = f"{ours}: {error}"
                 continue
+            self.was_tame = last_id == TAME_ROW_COUNT
             return self._verdict(ours, found, expected, form)
         return None
 
@@ -167,7 +170,7 @@ def test_each_known_use_gives_postgresqls_answer(pipeline: Pipeline, seed: int) 
             verdict = judge.compare(expression, kind, use.group.form)
             # Other digits of a double would grow, or decide a comparison.
             if verdict == "equal" and can_be_nested(use, kind):
-                generator.add(kind, expression)
+                generator.add(kind, expression._replace(is_tame=judge.was_tame))
             return verdict is not None
 
         never = [
@@ -253,6 +256,12 @@ UNLISTED = (
     ("count(*)", "`format('%s', integer)`", "select format('%s', count(*)) from t"),
     ("id", "`format('%s', integer)`", "select format('%s', rank() over (order by id)) from t"),
     ("flag", "`numeric::text`", "select (case when flag then 2.5 else 1 end)::text from t"),
+    ("i", "combining integer with text", "select i from t union all select '3'"),
+    (
+        "day, local",
+        "combining truncated date with timestamp",
+        "select date_trunc('year', day) from t union select local from t",
+    ),
     ("note", "syntax such as", "select note from t union by name select 'a' note"),
 )
 QUIET = (
@@ -267,6 +276,7 @@ QUIET = (
     "from t where instant > now() - interval '7 days' and day < current_date group by rollup (1)",
     "select *, row_number() over (partition by rank order by local), flag is not true from t",
     "select id, nights from t union all select id, nights2 from t",
+    "select rank, note, i, day from t union select 'low', 'all', null, local from t",
     "select (i, note) in (select id, name from t), (id, 1) < (3, id) from t",
     "select coalesce(2 = any(sizes), false), case when 2 = any(sizes) then 1 end from t "
     "where (flag or 'a' = any(tags)) and i <> all(array[1, 2])",

@@ -19,7 +19,7 @@ from ..scopes import Column, Scope, Untraceable, Usual, has_unknown, named, stop
 from ..tracing import Tracer, keeps_duplicates
 from ..tree import expressions_in
 from .editor import Editor, columns_in, meaning_of, place_of
-from .known import DAYS, FIXED, SIMPLE
+from .known import DAYS, FAMILIES, FIXED, SIMPLE
 from .matching import (
     UNKNOWN,
     UNTYPED,
@@ -61,6 +61,7 @@ WRITTEN: Final = {
     "!~~*": "not ilike",
     "regexp_full_match": "similar to",
 }
+TAKING_STRINGS: Final = (UNKNOWN, *FAMILIES["string"], "enum")  # These are text here, too.
 LISTING: Final = ("string_agg", "array_agg", "list")
 CALLED: Final = {"quantile_cont": "percentile_cont", "quantile_disc": "percentile_disc"}
 
@@ -146,7 +147,14 @@ class Uses:
 
     def check_clause(self, clause: str, operator: str, found: Sequence[Usual]) -> None:
         """Warn of a clause that compares these values with each other."""
-        node = self._editor.trees.expression(f"a {operator} b")
+        self._check_pair(clause, f"a {operator} b", found)
+
+    def check_choice(self, clause: str, found: Sequence[Usual]) -> None:
+        """Warn of a clause that gives these values one type."""
+        self._check_pair(clause, "coalesce(a, b)", found)
+
+    def _check_pair(self, clause: str, use: str, found: Sequence[Usual]) -> None:
+        node = self._editor.trees.expression(use)
         for operand, usual in zip(operands_of(node), (found[0], found[-1]), strict=True):
             self._note(operand, usual)
         columns = columns_in(found)
@@ -325,6 +333,18 @@ def _is_row(node: Node) -> bool:
     return function_of(node) == "row"
 
 
+def _typed_parts(parts: Sequence[Column]) -> list[Usual]:
+    """Return the types that meet in one column of a UNION.
+
+    In PostgreSQL a string takes the type of the other parts. In DuckDB it makes them text.
+    """
+    typed = [each.usual for each in parts if meaning_of(each.usual).name != UNTYPED]
+    has_string = any(each.node and constant_of(each.node, "STRING") is not None for each in parts)
+    if has_string and any(meaning_of(each).name not in TAKING_STRINGS for each in typed):
+        typed.append(_usual("text"))
+    return typed or [each.usual for each in parts]
+
+
 class _Tracer(Tracer):
     def __init__(self, database: Any, editor: Editor) -> None:
         super().__init__(database, editor.trees, may_bind=False)
@@ -350,13 +370,14 @@ class _Tracer(Tracer):
             return [each for each in every if named(every, each.name) is each]
         united = []
         for same in zip(*results, strict=False):
-            found = [each.usual for each in same]
-            typed = [each for each in found if meaning_of(each).name != UNTYPED] or found
+            typed = _typed_parts(same)
             types = [meaning_of(each).name for each in typed]
-            usual = _usual(chosen_among(types), columns_in(found))
-            if not keeps_duplicates(node) or len(set(types)) > 1:
-                for other in typed:
+            for other, name in zip(typed, types, strict=True):
+                if name != types[0]:
+                    self.uses.check_choice("combining", [typed[0], other])
+                elif not keeps_duplicates(node):
                     self.uses.check_clause("combining", "=", [typed[0], other])
+            usual = _usual(chosen_among(types), columns_in(each.usual for each in same))
             united.append(same[0]._replace(usual=usual))
         return united
 
