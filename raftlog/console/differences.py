@@ -7,7 +7,7 @@ from os.path import commonprefix
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.text.lines import indented_json
+from raftlog.records.text.output_formats import indented_json
 
 CONTEXT_LINES: Final = 5
 # The most lines from the first change to the last. The comparison takes more than linear time.

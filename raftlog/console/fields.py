@@ -13,7 +13,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.records.text.csv_output import cell
-from raftlog.records.text.lines import MISSING, Consumed, field_of
+from raftlog.records.text.field_paths import MISSING, field_of
+from raftlog.records.text.record_types import Consumed
 from raftlog.records.text.rejects import csv_line
 from raftlog.text import exact_json
 from raftlog.text.display import iso_time

@@ -7,7 +7,7 @@ from typing import Final
 
 from markupsafe import Markup, escape
 
-from raftlog.records.text.lines import indented_json
+from raftlog.records.text.output_formats import indented_json
 from raftlog.text.display import printable, size_text
 
 PREVIEW_LENGTH: Final = 400

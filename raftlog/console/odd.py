@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from .fields import object_of
 from .markup import cut

@@ -21,7 +21,7 @@ from raftlog.ids import TopicPartition
 from raftlog.records.batch_fetcher.single_fetch import Skipped, read_windows
 from raftlog.records.record_reader.ranges import Bounds
 from raftlog.records.record_reader.windows import STEP_GROWTH, Unread
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 # Offsets that are read at once from each partition. One more step costs more than a few records.
 STEP_MIN: Final = 20

@@ -13,7 +13,8 @@ from typing import Final
 import msgspec
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.text.lines import ANY_PARTITION, Consumed, Record, indented_json
+from raftlog.records.text.output_formats import indented_json
+from raftlog.records.text.record_types import ANY_PARTITION, Consumed, Record
 
 # The prefix of a header value that can't be shown as one line of text.
 BASE64: Final = "base64:"

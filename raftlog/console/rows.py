@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from raftlog.ids import WINDOW_HEADER
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from .fields import Cells, cells_of
 from .markup import shortened

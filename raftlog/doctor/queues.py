@@ -31,7 +31,7 @@ from raftlog.records.batch_fetcher.single_fetch import read_windows
 from raftlog.records.dead_letters.letters import OpenLetters
 from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.records.due_times import due_ms_in
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.records.waiting_jobs import WaitingJob, first_records, unfinished_in, wait_end_ms
 
 from .facts import Facts, Queue

@@ -54,7 +54,7 @@ from .shared_producer.outgoing import Conversion, import_encoders
 from .shared_producer.publisher import Call, Publisher
 from .shared_producer.turns import Turn
 from .shared_producer.waiting import Blocking, InLoop, may_block, run_blocking
-from .text import lines
+from .text import record_types
 from .text.rejects import Rejects
 
 if TYPE_CHECKING:
@@ -311,7 +311,7 @@ class RecordAdmin(Connected):
             if registry is not None and isinstance(records, RecordFile):
                 original, given = with_original_topic(given)
             source = _Source(given)
-            outgoing: Iterable[lines.Record] = source
+            outgoing: Iterable[record_types.Record] = source
 
             with as_client_errors():
                 if registry is not None and isinstance(records, RecordFile):
@@ -513,7 +513,7 @@ def _check_iterable(records: object) -> None:
 
 def _opened(
     records: Iterable[object] | RecordFile, conversion: Conversion, warn: Callable[[str], None]
-) -> AbstractContextManager[tuple[Iterable[lines.Record], Rejects | None]]:
+) -> AbstractContextManager[tuple[Iterable[record_types.Record], Rejects | None]]:
     """Return a context with the records to send, and the file for those that are refused."""
     if isinstance(records, RecordFile):
         return reading(records, warn)
@@ -527,11 +527,11 @@ class _Source:
     it unchanged.
     """
 
-    def __init__(self, records: Iterable[lines.Record]) -> None:
+    def __init__(self, records: Iterable[record_types.Record]) -> None:
         self._records = records
         self._raised: Exception | None = None
 
-    def __iter__(self) -> Iterator[lines.Record]:
+    def __iter__(self) -> Iterator[record_types.Record]:
         try:
             yield from self._records
         except Exception as error:
@@ -541,7 +541,7 @@ class _Source:
     def send_with(
         self,
         sender: Sender,
-        records: Iterable[lines.Record],
+        records: Iterable[record_types.Record],
         report: OnProgress,
         *,
         rate: float | None,
@@ -565,7 +565,7 @@ class _Source:
                 return None
             return error
 
-        def until_refused() -> Iterator[lines.Record]:
+        def until_refused() -> Iterator[record_types.Record]:
             for record in records:
                 yield record
                 if sender.first_error is not None and failure() is not None:
@@ -620,7 +620,7 @@ def _group_errors(group: str | None) -> Iterator[None]:
         raise error_of_kind(error.args[0], f"group {group}: {error.args[0].str()}") from None
 
 
-def _checked(found: lines.Consumed) -> lines.Consumed:
+def _checked(found: record_types.Consumed) -> record_types.Consumed:
     """Raise ClientError for a record that its schema could not decode."""
     if found.key_problem or found.value_problem or found.plain:
         problem = (
@@ -632,7 +632,7 @@ def _checked(found: lines.Consumed) -> lines.Consumed:
     return found
 
 
-def _strict(decode: Callable[[lines.Consumed], lines.Consumed]) -> Decode:
+def _strict(decode: Callable[[record_types.Consumed], record_types.Consumed]) -> Decode:
     """Return a decoder that raises ClientError for a record that it can't decode.
 
     A filter would otherwise leave out such a record, and a group would commit it.
@@ -640,7 +640,7 @@ def _strict(decode: Callable[[lines.Consumed], lines.Consumed]) -> Decode:
     return lambda record: _checked(decode(record))
 
 
-def _without_schema(record: lines.Consumed) -> lines.Consumed:
+def _without_schema(record: record_types.Consumed) -> record_types.Consumed:
     """Return the record, or raise ClientError if its value begins with the id of a schema.
 
     Without a registry, no `where` condition could match such a value.

@@ -41,7 +41,7 @@ from .record_reader.reader import (
     Tail,
 )
 from .share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
-from .text.lines import Consumed
+from .text.record_types import Consumed
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields

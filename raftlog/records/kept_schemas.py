@@ -30,7 +30,7 @@ from raftlog.system.clocks import monotonic_s
 from .file_producer.topics import Topic
 from .producing import ProduceOptions
 from .schemas.registry_access import LOCAL, open_registry
-from .text.lines import Record
+from .text.record_types import Record
 
 if TYPE_CHECKING:
     from .schemas.codec import Schema

@@ -26,7 +26,7 @@ from .file_producer.ignored_properties import warn_for_producer
 from .file_producer.partitioners import choose_partitioner
 from .file_producer.producers import COMPRESSIONS, open_producer, settings_for
 from .file_producer.sender import Sender, TransactionalSender
-from .text.lines import Record
+from .text.record_types import Record
 from .text.rejects import RefusedLines, Rejects
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from raftlog.admin.arguments import EPOCH, MILLISECOND, timestamp_of, whole_numb
 from raftlog.client.errors import InvalidArgument
 
 from .due_times import DELAY_S_MAX, NOT_BEFORE
-from .text.lines import Consumed
+from .text.record_types import Consumed
 
 
 class _Dataclass(Protocol):

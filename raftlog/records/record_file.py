@@ -17,8 +17,9 @@ from raftlog.text.spelling import as_keyword
 from .file_producer.file_check import NOTHING_SENT, limits_of, read_through
 from .producing import ProduceOptions, with_original_topic
 from .record import Content, Record
-from .text import lines as text
+from .text import record_types
 from .text.input import CSV, FORMATS, JSON_LINES, Layout, lines_from, opened, table_options
+from .text.input_formats import AS_BYTES
 from .text.rejects import RefusedLines, Rejects
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ class RecordFile:
 @contextmanager
 def reading(
     file: RecordFile, note: Callable[[str], None]
-) -> Iterator[tuple[Iterable[text.Record], Rejects | None]]:
+) -> Iterator[tuple[Iterable[record_types.Record], Rejects | None]]:
     """Open the file, and yield its records and its rejects file.
 
     `note` gets warnings. Both this call and the iterator of the records raise ClientError.
@@ -82,14 +83,14 @@ def _records_in(
     layout: Layout,
     note: Callable[[str], None],
     rejects: RefusedLines | None,
-) -> Iterator[text.Record]:
+) -> Iterator[record_types.Record]:
     return layout.records(
         lines_from(source, file.encoding, spell=as_keyword),
         note=note,
         rejects=rejects,
         is_checked=os.path.isfile(file.path),
         name=os.fspath(file.path),
-        is_verbatim=file.encoding == text.AS_BYTES,
+        is_verbatim=file.encoding == AS_BYTES,
     )
 
 
@@ -161,7 +162,7 @@ def _layout_of(file: RecordFile) -> Layout:
     if file.header_line is not None:
         line = whole_number(file.header_line, "header_line", minimum=1)
 
-    by_key = isinstance(file.partition, int) and file.partition == text.ANY_PARTITION
+    by_key = isinstance(file.partition, int) and file.partition == record_types.ANY_PARTITION
     # `Record` checks and encodes the fields that all lines share.
     common = Record(
         None, key=file.key, headers=file.headers, partition=None if by_key else file.partition
@@ -176,7 +177,7 @@ def _layout_of(file: RecordFile) -> Layout:
         key_separator=None if file.key_separator is None else file.key_separator.encode(),
         key_field=file.key_field,
         headers=list(common.headers),
-        partition=text.ANY_PARTITION if by_key else common.partition,
+        partition=record_types.ANY_PARTITION if by_key else common.partition,
         tombstones=file.tombstones,
         table=table_options(
             file.delimiter,

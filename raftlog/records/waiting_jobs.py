@@ -20,7 +20,7 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record
 
 from .batch_fetcher.single_fetch import read_windows
-from .text.lines import Consumed
+from .text.record_types import Consumed
 
 # The longest is about a week.
 WAITS_MS: Final[tuple[int, ...]] = tuple(400 * 3**number for number in range(14))

@@ -14,7 +14,7 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.text.lines import Headers
+from raftlog.records.text.record_types import Headers
 
 from .columns import HEADERS, PARTITION, RAW_KEY, RAW_VALUE, TIMESTAMP, TOMBSTONE
 from .formats.types import PER_SECOND, TEXTS, Type, is_one_of

@@ -17,7 +17,7 @@ from raftlog.client.session import Session
 from raftlog.ids import NO_LEADER_EPOCH, TopicId, TopicPartition
 from raftlog.records.batch_fetcher.unpacking import Batches, Packed
 from raftlog.records.record_reader.reader import READ_COMMITTED, Events, Reader
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from .unpacking import unpack, unpack_one_by_one
 

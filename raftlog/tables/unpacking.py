@@ -15,7 +15,7 @@ import pyarrow as pa
 from raftlog.errors import RaftlogError
 from raftlog.protocol.batches import LOG_APPEND_TIME, read_varint
 from raftlog.records.batch_fetcher.unpacking import Packed, headers_at
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from .columns import HEADERS_TYPE
 from .cursor import Cursor

@@ -18,7 +18,8 @@ from pyarrow import types
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.record_reader.reader import Events
 from raftlog.records.schemas.codec import Part, Schema, SchemaId
-from raftlog.records.text.lines import ANY_PARTITION, NOW, Record, Refuse
+from raftlog.records.text.input_formats import Refuse
+from raftlog.records.text.record_types import ANY_PARTITION, NOW, Record
 
 from .columns import KEY, OF_RECORD, PARTITION, RAW_VALUE, TIMESTAMP, TOMBSTONE
 from .decoding import kind_of

@@ -21,7 +21,7 @@ from raftlog.client.session import Session
 from raftlog.records.admin import as_client_errors
 from raftlog.records.record import JobRecord, record_of
 from raftlog.records.schemas.registry_access import open_registry
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.registry.embedded import EmbeddedRegistry
 
 from .computed_fields import ignoring_computed_fields

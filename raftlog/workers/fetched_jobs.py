@@ -20,7 +20,7 @@ from raftlog.records.share_groups.acquired import (
     Acquired,
     split_batches,
 )
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.records.waiting_jobs import NO_IDS, TopicIds, WaitingJob
 
 from . import logger

@@ -20,7 +20,7 @@ from raftlog.client.errors import ClientError
 from raftlog.lateness import GROWING_S
 from raftlog.protocol.letter_headers import Failure
 from raftlog.records.record import JobRecord
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.system.clocks import monotonic_s
 
 from . import logger

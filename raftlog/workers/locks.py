@@ -17,7 +17,7 @@ from raftlog.records.batch_fetcher.broker_threads import Address
 from raftlog.records.share_groups.acquired import ACCEPTED, REJECTED, RENEWED, Acknowledgement
 from raftlog.records.share_groups.share_membership import SharePlace
 from raftlog.records.share_groups.share_sessions import Acknowledgements
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.text.display import counted
 
 from . import logger

@@ -11,7 +11,7 @@ from itertools import count
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from raftlog.records.due_times import due_ms_in
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.system.clocks import monotonic_s, wall_ms
 
 from .handlers import Reject

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Any, Final
 
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from . import logger
 from .delays import Retry

@@ -18,7 +18,9 @@ from raftlog.console.access import allow_command
 from raftlog.console.markup import readable
 from raftlog.records.record_reader.filters import compile_filter
 from raftlog.records.text.csv_output import cell
-from raftlog.records.text.lines import Consumed, compile_format, records_of_lines
+from raftlog.records.text.input_formats import records_of_lines
+from raftlog.records.text.output_formats import compile_format
+from raftlog.records.text.record_types import Consumed
 from raftlog.text import exact_json, patterns
 
 # Quadratic work would take minutes.

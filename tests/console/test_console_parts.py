@@ -31,7 +31,7 @@ from raftlog.console.odd import odd_records
 from raftlog.console.reading import decode_offsets, encode_offsets, read_page
 from raftlog.console.record_form import fields_of_record, record_of_fields
 from raftlog.ids import TopicPartition
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 HEADERS = st.tuples(
     st.from_regex(r"[a-zA-Z0-9._-]{1,12}", fullmatch=True),

@@ -11,7 +11,8 @@ from raftlog import ClientError
 from raftlog.records.record_reader.filters import compile_filter
 from raftlog.records.schemas.codec import Codec, Schema, prefix_of
 from raftlog.records.schemas.conversion import Decoder
-from raftlog.records.text.lines import Consumed, records_of_lines
+from raftlog.records.text.input_formats import records_of_lines
+from raftlog.records.text.record_types import Consumed
 
 KINDS = [
     {"type": "record", "name": f"shop.{name}", "fields": [{"name": "id", "type": "int"}]}

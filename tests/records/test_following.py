@@ -21,7 +21,7 @@ from raftlog.codes import ApiKey
 from raftlog.records.consuming import COMMAND, ConsumeOptions, Consumption
 from raftlog.records.record_reader import iterator, membership, reader
 from raftlog.records.schemas.conversion import Decoder
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S, eventually
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftlog.client.errors import ClientError
-from raftlog.records.text.lines import records_of_lines
+from raftlog.records.text.input_formats import records_of_lines
 
 ROWS = [{"id": 1, "tags": ["],"]}, {"id": 2, "at": {"x": 1}}]
 LINES = [json.dumps(row) for row in ROWS]

@@ -15,7 +15,7 @@ from raftlog.records.file_producer.topics import Layout, Topic
 from raftlog.records.shared_producer.delivery import Delivery, Format
 from raftlog.records.shared_producer.queues import NO_ANSWER, Batch, TopicQueue
 from raftlog.records.shared_producer.waiting import Blocking
-from raftlog.records.text.lines import Record
+from raftlog.records.text.record_types import Record
 from tests.seeds import seeds
 
 LEADER = ("127.0.0.1", 1)

@@ -6,7 +6,7 @@ from unittest import mock
 import pytest
 
 from raftlog.records.file_producer import sender
-from raftlog.records.text.lines import Record
+from raftlog.records.text.record_types import Record
 
 
 class Producer:

@@ -10,7 +10,7 @@ from raftlog.jobs.mirror.target import LastRecord, Position
 from raftlog.jobs.mirror.target_configs import COPIED, OWN
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.records.identity import encode_moves, moves_in, shared_ends
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 SAMPLE = Path(__file__).with_name("mirror-positions-1") / "records.tsv"
 STOPPED = Path(__file__).with_name("mirror-stops-1") / "records.tsv"

@@ -6,7 +6,7 @@ import pytest
 
 from raftlog.records.dead_letters import names
 from raftlog.records.due_times import due_ms_in
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.records.waiting_jobs import TopicIds, WaitingJob, wait_end_ms
 
 IDS = {1: TopicIds(), 2: TopicIds("0123456789abcdef" * 2, "fedcba9876543210" * 2)}

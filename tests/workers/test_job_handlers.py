@@ -25,7 +25,7 @@ from django.utils.functional import lazystr
 
 from raftlog import InvalidArgument, Record, Reject
 from raftlog.records.record import record_of
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.workers.decoding import Decoding
 from raftlog.workers.delays import Retry
 from raftlog.workers.handlers import Handlers, failure_of

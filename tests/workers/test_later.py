@@ -22,7 +22,7 @@ from raftlog.console.pages.readers import find_readers
 from raftlog.doctor import queues
 from raftlog.doctor.group_progress import GroupWatch
 from raftlog.records.due_times import due_ms_in
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for, wait_end_ms
 from raftlog.testing import Cluster
 from raftlog.workers.delays import SKIP_VARIABLE

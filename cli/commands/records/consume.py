@@ -20,7 +20,7 @@ from raftlog.records.record_reader.reader import (
     Reader,
 )
 from raftlog.records.share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from ...command import CommandSession, command
 from ...completion import complete_group

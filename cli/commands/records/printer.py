@@ -12,7 +12,8 @@ from raftlog.client.interrupts import Interrupts
 from raftlog.records.record_reader.reader import Events, Reader
 from raftlog.records.share_groups.share_reader import ShareReader
 from raftlog.records.text.csv_output import CSV_HEADER, csv_record
-from raftlog.records.text.lines import Consumed, compile_format, json_line, printable_bytes
+from raftlog.records.text.output_formats import compile_format, json_line, printable_bytes
+from raftlog.records.text.record_types import Consumed
 from raftlog.text.display import printable
 
 from ...terminal.output import StatusLine, print_error

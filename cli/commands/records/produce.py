@@ -32,7 +32,8 @@ from raftlog.records.text.input import (
     opened,
     table_options,
 )
-from raftlog.records.text.lines import AS_BYTES, Headers, Record
+from raftlog.records.text.input_formats import AS_BYTES
+from raftlog.records.text.record_types import Headers, Record
 from raftlog.records.text.rejects import Rejects
 from raftlog.system.files import can_seek
 from raftlog.system.terminal import END_OF_INPUT_KEYS

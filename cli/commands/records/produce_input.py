@@ -18,7 +18,8 @@ from raftlog.records.producing import ProduceOptions, with_original_topic
 from raftlog.records.schemas.declared_types import Declaration
 from raftlog.records.text import hints
 from raftlog.records.text.input import Layout, lines_from, table_kind, whole_of
-from raftlog.records.text.lines import AS_BYTES, Record
+from raftlog.records.text.input_formats import AS_BYTES
+from raftlog.records.text.record_types import Record
 from raftlog.records.text.rejects import RefusedLines
 from raftlog.records.text.skipping import Skipping
 from raftlog.tables import DERIVE

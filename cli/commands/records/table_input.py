@@ -15,7 +15,8 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.extras import needed_for
 from raftlog.records.schemas.registry_access import LOCAL
 from raftlog.records.text.input import Layout
-from raftlog.records.text.lines import Record, Refuse
+from raftlog.records.text.input_formats import Refuse
+from raftlog.records.text.record_types import Record
 from raftlog.tables import DERIVE
 
 from ...command import CommandSession

@@ -10,7 +10,8 @@ from raftlog.client.session import Session
 from raftlog.extras import needed_for
 from raftlog.records.schemas.declared_types import Declaration, parse_declaration
 from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX
-from raftlog.records.text.lines import Record, Refuse
+from raftlog.records.text.input_formats import Refuse
+from raftlog.records.text.record_types import Record
 
 from .registry_option import open_registry
 

@@ -27,7 +27,7 @@ from raftlog.records.dead_letters.admin import DeadLetterAdmin
 from raftlog.records.dead_letters.letters import OpenLetters, Position, open_letters
 from raftlog.records.dead_letters.names import HEADER
 from raftlog.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.records.waiting_jobs import WaitingJob
 from raftlog.text.display import counted
 from raftlog.text.shell import shell_command

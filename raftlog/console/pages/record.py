@@ -19,7 +19,7 @@ from raftlog.ids import TopicPartition
 from raftlog.records.admin import RecordAdmin
 from raftlog.records.record import Record as NewRecord
 from raftlog.records.schemas.registry_access import open_registry
-from raftlog.records.text.lines import ANY_PARTITION, Consumed, Record
+from raftlog.records.text.record_types import ANY_PARTITION, Consumed, Record
 
 from ..decoding import decoder_of, has_schema, registry_of
 from ..page import REFRESH_HEADER, cluster_of, done, form_of, path_part, render_aside

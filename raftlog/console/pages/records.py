@@ -28,7 +28,8 @@ from raftlog.records.record_reader.filters import compile_filter
 from raftlog.records.record_reader.ranges import Bounds
 from raftlog.records.record_reader.reader import Events
 from raftlog.records.text.csv_output import CSV_HEADER, csv_record
-from raftlog.records.text.lines import Consumed, json_line
+from raftlog.records.text.output_formats import json_line
+from raftlog.records.text.record_types import Consumed
 
 from ..damage import notes_on
 from ..decoding import decoder_of, marks_of

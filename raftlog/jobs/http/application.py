@@ -19,7 +19,7 @@ import msgspec
 from raftlog.client.errors import ClientError
 from raftlog.errors import RaftlogError
 from raftlog.jobs.runtime.failures import explained, failure_of
-from raftlog.records.text.lines import Record
+from raftlog.records.text.record_types import Record
 
 from . import envelopes
 from .access import challenge_for

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.text.lines import Headers, Record
+from raftlog.records.text.record_types import Headers, Record
 from raftlog.text.decoding import encode_argument
 
 from . import cloud_events, envelopes, forms

@@ -10,7 +10,7 @@ import re
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
-from raftlog.records.text.lines import Headers
+from raftlog.records.text.record_types import Headers
 
 from .forms import FORM_TYPE
 from .request import Request

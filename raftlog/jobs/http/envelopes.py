@@ -11,7 +11,7 @@ from typing import Annotated, Final
 import msgspec
 
 from raftlog.protocol.letter_headers import PREFIX as DEAD_LETTER_PREFIX
-from raftlog.records.text.lines import ANY_PARTITION, Headers, Record
+from raftlog.records.text.record_types import ANY_PARTITION, Headers, Record
 
 from .json_cursor import CLOSING, JsonCursor
 from .refusals import Refusal, bad_body

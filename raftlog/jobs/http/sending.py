@@ -10,7 +10,7 @@ from raftlog.codes import Code
 from raftlog.records.producing import ProduceOptions
 from raftlog.records.shared_producer.publisher import Call, Publisher
 from raftlog.records.shared_producer.waiting import InLoop
-from raftlog.records.text.lines import Record
+from raftlog.records.text.record_types import Record
 from raftlog.text.spelling import as_option
 
 from .refusals import Refusal

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.records.text.lines import MISSING, field_of
+from raftlog.records.text.field_paths import MISSING, field_of
 from raftlog.text import exact_json
 
 from .json_cursor import CLOSING, DEPTH_MAX, VALUE_WORK, WINDOW_BYTES, JsonCursor, NotJson

@@ -14,7 +14,7 @@ from raftlog.client.errors import ClientError
 from raftlog.ids import Offset, TopicPartition
 from raftlog.records.batch_fetcher.ranges import offsets_of, records_in
 from raftlog.records.batch_fetcher.unpacking import Batches
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from .source import Bounds, or_raise
 from .target import LastRecord, Position

@@ -26,7 +26,7 @@ from raftlog.ids import (
 )
 from raftlog.jobs.runtime.work import Obstacle, PossibleLoss
 from raftlog.records.batch_fetcher.unpacking import Batches
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from .source import Bounds, bounds_in, name_open_transaction, topic_configs
 from .target import LastRecord, Position

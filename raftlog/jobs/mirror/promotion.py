@@ -51,7 +51,7 @@ from raftlog.ids import (
 )
 from raftlog.jobs.runtime.work import OnReport, PossibleLoss, WorkReport
 from raftlog.records.identity import Origin
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.text.display import counted, iso_time, offsets_text
 from raftlog.text.shell import shell_command
 

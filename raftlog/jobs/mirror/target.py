@@ -11,7 +11,7 @@ from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.work import PossibleLoss
 from raftlog.protocol.batches import BatchHeader
 from raftlog.records.identity import Origin
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from .losses import Stop
 from .source import SourceTopic

@@ -25,7 +25,7 @@ from raftlog.jobs.runtime.work import Fenced
 from raftlog.jobs.runtime.writer import TransactionalWriter
 from raftlog.records.batch_fetcher.request_size import RequestSize
 from raftlog.records.batch_fetcher.unpacking import Batches
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 from .positions import Claim, StoredPositions, TopicIds, encode_claim, encode_position
 from .target import Chunk, LastRecord, Overtaken, Position

@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.records.schemas.codec import header_of
-from raftlog.records.text.lines import Headers, Record
+from raftlog.records.text.record_types import Headers, Record
 from raftlog.tables.columns import KEY, OF_RECORD, TIMESTAMP, TIMESTAMP_TYPE, WHOLE_VALUE
 from raftlog.tables.formats.types import VALUE
 from raftlog.tables.typed_records import types_header, with_header_types

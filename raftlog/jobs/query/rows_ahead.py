@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from raftlog.records.text.lines import NOW, Record
+from raftlog.records.text.record_types import NOW, Record
 
 ROW_BYTES: Final = 200  # The memory for one row.
 

@@ -17,7 +17,7 @@ from raftlog.client.errors import InvalidArgument, NotAuthorized, NotFound
 from raftlog.pipeline.bad_records import BadRecords, table_id_of
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.record_reader.reader import Events
-from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
+from raftlog.records.text.record_types import ANY_PARTITION, NOW, Record
 from raftlog.tables.client import TableClient
 from raftlog.tables.origin import last_headers
 from raftlog.tables.scan import Scanner

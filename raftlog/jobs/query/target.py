@@ -32,7 +32,7 @@ from raftlog.records.captured.erasure import PERIOD, PERIOD_MS_DEFAULT
 from raftlog.records.file_producer.expiry import JOB_INTERVAL_S, ExpiryWatch, expiry_configs
 from raftlog.records.file_producer.partitioners import choose_partitioner, partition_of
 from raftlog.records.record_reader.reader import Events
-from raftlog.records.text.lines import Headers, Record
+from raftlog.records.text.record_types import Headers, Record
 from raftlog.tables.client import TableClient
 from raftlog.tables.scan import Offsets, Scanner, Topic
 

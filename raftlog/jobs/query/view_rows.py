@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from raftlog.records.text.lines import ANY_PARTITION
+from raftlog.records.text.record_types import ANY_PARTITION
 
 from .row_records import KeysAndValues
 from .stored_rows import BATCH_ROWS, ROW_ID, StoredRows, machine_errors, numbered_names

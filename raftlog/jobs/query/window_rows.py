@@ -23,7 +23,7 @@ import pyarrow.compute as pc
 from raftlog.ids import WINDOW_HEADER
 from raftlog.jobs.runtime.logged import LogOnly
 from raftlog.jobs.runtime.work import Obstacle
-from raftlog.records.text.lines import ANY_PARTITION, Record
+from raftlog.records.text.record_types import ANY_PARTITION, Record
 from raftlog.tables.sql.engine import OFFLINE
 from raftlog.text.display import iso_time
 

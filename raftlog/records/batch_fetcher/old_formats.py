@@ -25,7 +25,7 @@ from raftlog.protocol.batches import (
     encode_batch,
 )
 from raftlog.protocol.compression import Compression, decompress_bounded
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 LENGTH_MIN: Final = 14  # CRC, magic, attributes, and the sizes of key and value.
 # After the magic number and a descriptor of two bytes. Format 0 has no longer descriptors.

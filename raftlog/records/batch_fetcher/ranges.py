@@ -10,7 +10,7 @@ from raftlog.admin.queries.offsets import bounds_of
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Unreachable
 from raftlog.ids import TopicPartition
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.system.clocks import monotonic_s
 
 from .unpacking import Batches

@@ -16,7 +16,7 @@ from raftlog.client.wire import error_of
 from raftlog.codes import Code
 from raftlog.errors import MessageTooLarge, RaftlogError
 from raftlog.ids import TopicPartition
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.system.clocks import monotonic_s
 from raftlog.text.shell import shell_command
 

@@ -26,7 +26,7 @@ from raftlog.protocol.batches import (
     verify,
 )
 from raftlog.protocol.compression import decompress_bounded
-from raftlog.records.text.lines import Consumed, Headers
+from raftlog.records.text.record_types import Consumed, Headers
 from raftlog.text.shell import shell_command, with_options
 
 from .batch_order import Order, check_order

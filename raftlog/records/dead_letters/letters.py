@@ -29,7 +29,7 @@ from raftlog.system.clocks import monotonic_s
 
 from ..batch_fetcher.single_fetch import read_windows
 from ..identity import mirror_configs, shared_ends
-from ..text.lines import Consumed
+from ..text.record_types import Consumed
 from .names import HEADER, POSITION_GROUP_SUFFIX, POSITION_HEADER
 
 

@@ -14,7 +14,7 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.letter_headers import job_headers
 
 from ..batch_fetcher.single_fetch import read_windows
-from ..text.lines import Consumed
+from ..text.record_types import Consumed
 from ..waiting_jobs import WaitingJob
 from .names import HEADER, POSITION_HEADER, retry_topic
 

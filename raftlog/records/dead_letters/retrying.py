@@ -25,7 +25,7 @@ from raftlog.protocol.batches import Record
 from raftlog.system.clocks import wall_ms
 
 from ..batch_fetcher.single_fetch import UNPACKED_BYTES_MAX
-from ..text.lines import Consumed
+from ..text.record_types import Consumed
 from .letters import OpenLetters
 from .names import POSITION_HEADER, retry_topic
 from .originals import with_jobs

@@ -18,7 +18,7 @@ from raftlog.client.errors import ClientError, Refused
 from raftlog.codes import Code
 from raftlog.protocol import batches
 from raftlog.records.delivery_problems import COMPACTED, SIZE_MAX
-from raftlog.records.text.lines import ANY_PARTITION, Record
+from raftlog.records.text.record_types import ANY_PARTITION, Record
 from raftlog.text.spelling import Spelling
 
 if TYPE_CHECKING:

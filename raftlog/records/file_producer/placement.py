@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
-from raftlog.records.text.lines import ANY_PARTITION, Record
+from raftlog.records.text.record_types import ANY_PARTITION, Record
 from raftlog.text.display import counted
 
 from .partitioners import java_partition, librdkafka_partition, partition_of

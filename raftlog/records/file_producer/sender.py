@@ -35,7 +35,7 @@ from raftlog.records.delivery_problems import (
 )
 from raftlog.records.file_producer.expiry import ExpiryWatch, expiry_configs
 from raftlog.records.file_producer.producers import offset_of
-from raftlog.records.text.lines import ANY_PARTITION, NOW, Record
+from raftlog.records.text.record_types import ANY_PARTITION, NOW, Record
 from raftlog.records.text.rejects import Rejects
 from raftlog.system.clocks import monotonic_s
 

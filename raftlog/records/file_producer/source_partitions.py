@@ -11,7 +11,7 @@ from raftlog.admin.queries.topics import create_partitions
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.client.session import Session
-from raftlog.records.text.lines import ANY_PARTITION, Record
+from raftlog.records.text.record_types import ANY_PARTITION, Record
 from raftlog.system.clocks import monotonic_s
 from raftlog.text.display import counted
 

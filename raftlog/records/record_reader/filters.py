@@ -8,7 +8,8 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.text.lines import MISSING, Consumed, Respelled, field_of
+from raftlog.records.text.field_paths import MISSING, field_of
+from raftlog.records.text.record_types import Consumed, Respelled
 from raftlog.text import exact_json
 from raftlog.text.decoding import encode_argument
 from raftlog.text.spelling import Spelling, as_option

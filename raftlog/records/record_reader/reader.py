@@ -31,7 +31,7 @@ from raftlog.client.wire import WireClient
 from raftlog.codes import Code
 from raftlog.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 from raftlog.records.delivery_problems import may_have_gaps, why_silent, why_unread
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.system.clocks import monotonic_s
 
 from .membership import DISCOVERY_S, Membership

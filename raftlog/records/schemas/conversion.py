@@ -12,7 +12,8 @@ from itertools import chain
 from typing import Any, Final
 
 from raftlog.client.errors import ClientError
-from raftlog.records.text.lines import Consumed, Record, Refuse, Respelled, take_or_raise
+from raftlog.records.text.input_formats import Refuse, take_or_raise
+from raftlog.records.text.record_types import Consumed, Record, Respelled
 
 from .codec import Codec, Part, SchemaId, Unconvertible, frame_of, header_of
 

@@ -30,7 +30,8 @@ from raftlog.client.errors import (
     Unreachable,
     file_errors,
 )
-from raftlog.records.text.lines import Record, Refuse
+from raftlog.records.text.input_formats import Refuse
+from raftlog.records.text.record_types import Record
 from raftlog.registry.contexts import DEFAULT_CONTEXT, context_of, qualified
 from raftlog.registry.formats.limits import TOTAL_BYTES_MAX
 from raftlog.text.decoding import NotText, read_text

@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from raftlog.records.formats.values import parsed
-from raftlog.records.text.lines import Record
+from raftlog.records.text.record_types import Record
 
 from .codec import Codec, Part, Unconvertible
 from .conversion import subject_of

@@ -25,7 +25,8 @@ from raftlog.records.formats.values import (
     parsed,
     structure_of,
 )
-from raftlog.records.text.lines import Record, Refuse, take_or_raise
+from raftlog.records.text.input_formats import Refuse, take_or_raise
+from raftlog.records.text.record_types import Record
 from raftlog.text import exact_json
 
 from .codec import Schema, format_of

@@ -15,7 +15,7 @@ from raftlog.records.formats.values import (
     is_null_word,
     parsed,
 )
-from raftlog.records.text.lines import Record, Row
+from raftlog.records.text.record_types import Record, Row
 from raftlog.text import exact_json
 
 from .codec import Codec, Unconvertible, frame_of

@@ -16,7 +16,7 @@ from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import MAGIC_POSITION
 from raftlog.protocol.letter_headers import NO_FAILURE, Failure
 from raftlog.records.batch_fetcher.unpacking import Batches
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 
 GAP: Final = 0  # Types of acknowledgements. A gap is an offset without a record.
 ACCEPTED: Final = 1

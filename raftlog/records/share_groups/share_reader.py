@@ -24,7 +24,7 @@ from raftlog.client.errors import ClientError, Refused, Unreachable
 from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.records.record_reader.reader import POLL_S, SILENCE_S_MAX, Events
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.system.clocks import monotonic_s
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from raftlog.records.file_producer.sender import counts_text, note_end, outcome_
 from raftlog.records.file_producer.topics import Topic
 from raftlog.records.kept_schemas import KeptSchemas
 from raftlog.records.record import Record as GivenRecord
-from raftlog.records.text.lines import Record
+from raftlog.records.text.record_types import Record
 from raftlog.system.clocks import monotonic_s, wall_ms
 
 from .outgoing import Conversion

@@ -10,7 +10,7 @@ from typing import Final
 from raftlog.client.errors import InvalidArgument, Refused
 from raftlog.records.file_producer.topics import Topic
 from raftlog.records.record import JobRecord, Record, is_structured
-from raftlog.records.text import lines
+from raftlog.records.text import record_types
 
 from .publisher import Call
 from .waiting import run_blocking
@@ -28,14 +28,14 @@ class Conversion:
         self._trace = _trace_headers()
         self._source_counts: dict[str, int] = {}  # The partitions of each topic that jobs are from.
 
-    def all_outgoing(self, items: Iterable[object]) -> Iterator[lines.Record]:
+    def all_outgoing(self, items: Iterable[object]) -> Iterator[record_types.Record]:
         """Convert the items of a call that may block."""
         for item in items:
             if source := self._unknown_source(item):
                 run_blocking(self._learn_source(source))
             record = self.outgoing(item)
             if record.is_copy and record.partition >= self._partition_count:
-                record = record._replace(partition=lines.ANY_PARTITION)
+                record = record._replace(partition=record_types.ANY_PARTITION)
             yield record
 
     async def prepare_copy(self, record: Record) -> None:
@@ -57,17 +57,17 @@ class Conversion:
         except Refused:  # The job is from another cluster, or was read by another user.
             self._source_counts[name] = 0
 
-    def outgoing(self, record: object) -> lines.Record:
+    def outgoing(self, record: object) -> record_types.Record:
         """Convert the next item. Raises InvalidArgument."""
         self._number += 1
         number = self._number
         if type(record) is bytes:
-            return lines.Record(None, record, [*self._trace])
-        if isinstance(record, lines.Record):  # The rows of a table arrive in this form.
+            return record_types.Record(None, record, [*self._trace])
+        if isinstance(record, record_types.Record):  # The rows of a table arrive in this form.
             return record
         if not isinstance(record, Record):
             record = _record_with_value(record, number)
-        if record.timestamp_ms is not None and record.timestamp_ms <= lines.NOW:
+        if record.timestamp_ms is not None and record.timestamp_ms <= record_types.NOW:
             raise InvalidArgument(
                 f"record {number}: librdkafka can't send the timestamp {record.timestamp_ms}"
             )
@@ -78,20 +78,22 @@ class Conversion:
             )
         if self._trace and _takes_trace(record):
             headers += self._trace
-        timestamp_ms = record.timestamp_ms or lines.NOW
+        timestamp_ms = record.timestamp_ms or record_types.NOW
         partition = self._partition_of(record)
-        converted = lines.Record(record.key, record.value, headers, partition, timestamp_ms)
+        converted = record_types.Record(record.key, record.value, headers, partition, timestamp_ms)
         return converted if record.topic is None else converted._replace(is_copy=True)
 
     def _partition_of(self, record: Record) -> int:
         if record.partition is None:
-            return lines.ANY_PARTITION
+            return record_types.ANY_PARTITION
         if record.topic is None:
             return record.partition
         if isinstance(record, JobRecord) and record.key:
             source_count = self._source_counts.get(record.topic, 0)
             if record.partition < source_count < self._partition_count:
-                return lines.ANY_PARTITION  # Otherwise the extra partitions would stay empty.
+                return (
+                    record_types.ANY_PARTITION
+                )  # Otherwise the extra partitions would stay empty.
         return record.partition
 
 

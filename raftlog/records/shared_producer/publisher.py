@@ -31,7 +31,7 @@ from raftlog.records.file_producer.ignored_properties import warn_for_producer
 from raftlog.records.file_producer.sender import DIAGNOSIS_S_MAX
 from raftlog.records.file_producer.topics import Topic, Topics
 from raftlog.records.producing import ProduceOptions
-from raftlog.records.text.lines import Record
+from raftlog.records.text.record_types import Record
 from raftlog.system.clocks import monotonic_s, wall_ms
 from raftlog.system.descriptors import after_fork
 

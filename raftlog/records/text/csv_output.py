@@ -7,7 +7,8 @@ from typing import Final
 
 from raftlog.text.display import iso_time
 
-from .lines import Consumed, headers_text
+from .output_formats import headers_text
+from .record_types import Consumed
 from .rejects import csv_line
 
 CSV_HEADER: Final = csv_line(("partition", "offset", "timestamp", "key", "value", "headers"))

@@ -18,15 +18,8 @@ from raftlog.text.spelling import Spelling, as_option
 from raftlog.text.table_layout import Options
 
 from . import hints
-from .lines import (
-    ANY_PARTITION,
-    AS_BYTES,
-    Headers,
-    Record,
-    records_of_csv,
-    records_of_json,
-    records_of_lines,
-)
+from .input_formats import AS_BYTES, records_of_csv, records_of_json, records_of_lines
+from .record_types import ANY_PARTITION, Headers, Record
 from .rejects import RefusedLines
 
 CSV: Final = "csv"

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from raftlog.client.errors import ClientError
 from raftlog.text.display import counted
 
-from .lines import Record
+from .record_types import Record
 from .rejects import RefusedLines
 
 

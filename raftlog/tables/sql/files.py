@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.records.formats.values import NULL_WORDS
-from raftlog.records.text.lines import JSON_NAME
+from raftlog.records.text.input_formats import JSON_NAME
 
 from ..query_uses import Node, constant_of, function_of
 from .text import Edit, quoted_string, tokens_of

@@ -14,7 +14,7 @@ import pyarrow as pa
 from raftlog.client.errors import InvalidArgument, file_error
 from raftlog.records.schemas.declared_types import Place, text_of_place
 from raftlog.records.text.input import lines_from, opened
-from raftlog.records.text.lines import JSON_NAME
+from raftlog.records.text.input_formats import JSON_NAME
 from raftlog.text.compression import START_BYTES
 from raftlog.text.decoding import UTF_8, NotText, encoding_of
 from raftlog.text.display import counted

@@ -19,7 +19,7 @@ from raftlog.protocol.acls import Operation
 from raftlog.protocol.batches import Compression, Record
 from raftlog.records.dead_letters.retrying import BATCH_BYTES_MAX, TOPIC_CONFIGS
 from raftlog.records.identity import identity_of
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for
 from raftlog.system.clocks import wall_ms
 

@@ -19,7 +19,7 @@ from raftlog.pipeline.skips import Skip, requested_skips
 from raftlog.protocol.batches import Compression, Record
 from raftlog.protocol.letter_headers import letter_headers
 from raftlog.records.dead_letters.names import default_dead_letter_topic
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.system.clocks import wall_ns
 
 from .. import logger

@@ -24,7 +24,7 @@ from raftlog.protocol.letter_headers import NO_FAILURE
 from raftlog.records.batch_fetcher.fetcher import Lost, SuspectedTruncation
 from raftlog.records.batch_fetcher.unpacking import Batches
 from raftlog.records.due_times import due_ms_in
-from raftlog.records.text.lines import Consumed
+from raftlog.records.text.record_types import Consumed
 from raftlog.system.clocks import monotonic_s, wall_ms
 
 from ..fetched_jobs import as_original

@@ -15,7 +15,7 @@ from raftlog import Admin
 from raftlog.client.session import Session
 from raftlog.ids import TopicPartition
 from raftlog.records.record_reader.reader import Reader, Selection
-from raftlog.records.text.lines import compile_format
+from raftlog.records.text.output_formats import compile_format
 
 FIRST_MS = 1_700_000_000_000
 

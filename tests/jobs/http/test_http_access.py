@@ -14,7 +14,7 @@ from raftlog.jobs.http.forms import FORM_TYPE
 from raftlog.jobs.http.refusals import Refusal
 from raftlog.jobs.http.request import Request, query_of
 from raftlog.jobs.http.signatures import SCHEMES, Verifier
-from raftlog.records.text.lines import Record
+from raftlog.records.text.record_types import Record
 from raftlog.slices import at_once
 
 SHOP = "https://shop.example"

@@ -24,7 +24,7 @@ from raftlog.jobs.http.request import Request, query_of
 from raftlog.records.captured.definitions import SNAPSHOT_HEADER
 from raftlog.records.dead_letters.originals import ORIGIN_HEADERS
 from raftlog.records.due_times import NOT_BEFORE
-from raftlog.records.text.lines import Record
+from raftlog.records.text.record_types import Record
 from raftlog.records.waiting_jobs import WAITING_HEADER
 from raftlog.slices import at_once
 from tests.seeds import seeds

@@ -21,7 +21,7 @@ from raftlog.jobs.query.rows_ahead import RowsAhead
 from raftlog.jobs.query.target import Target
 from raftlog.jobs.runtime.work import Link, Stopped
 from raftlog.pipeline.gaps import gaps_topic, read_gaps
-from raftlog.records.text import lines
+from raftlog.records.text import record_types
 from raftlog.tables.client import TableClient
 from tests.jobs.query.judge import consumer_of
 from tests.jobs.query.runs import BY_MINUTE, COUNT, Pipeline, at
@@ -125,7 +125,7 @@ def test_lost_offsets_repeat_no_row(pipeline: Pipeline) -> None:
 
 @pytest.mark.parametrize(("is_compacted", "count"), [(False, 1), (True, 2)])
 def test_a_compacted_target_ends_with_the_newest_row(is_compacted: bool, count: int) -> None:
-    rows = [lines.Record(b"k", value, [], 0, 5, b"") for value in (b"old", b"new")]
+    rows = [record_types.Record(b"k", value, [], 0, 5, b"") for value in (b"old", b"new")]
     written = pa.record_batch({"key": [b"k"], "value": [b"new"], "timestamp_ms": [5]})
     ahead = RowsAhead(is_compacted=is_compacted)
     assert ahead.match([written], rows, bytes_max=1000) == count - 1

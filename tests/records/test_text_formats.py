@@ -16,16 +16,9 @@ from raftlog_cli.commands.records.produce import parse_headers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.records.record_reader.filters import compile_filter
 from raftlog.records.text.input import lines_from, opened
-from raftlog.records.text.lines import (
-    Consumed,
-    Record,
-    compile_format,
-    headers_text,
-    json_line,
-    records_of_csv,
-    records_of_json,
-    records_of_lines,
-)
+from raftlog.records.text.input_formats import records_of_csv, records_of_json, records_of_lines
+from raftlog.records.text.output_formats import compile_format, headers_text, json_line
+from raftlog.records.text.record_types import Consumed, Record
 
 CONSUMED = Consumed("flights", 3, 42, 1700000000000, b"UA", b"late", [("a", b"1"), ("b", None)])
 

@@ -1,4 +1,4 @@
-"""Conversion of lines to records for `produce`, and of records to lines for `consume`."""
+"""Converts the input of `produce` to records: lines, rows of a CSV, or records as JSON."""
 
 from __future__ import annotations
 
@@ -8,14 +8,12 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
-from types import MappingProxyType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.client.errors import ClientError
 from raftlog.text import exact_json
 from raftlog.text.decimal_marks import SEMICOLON, DecimalMarks
-from raftlog.text.decoding import NotText, encode_argument, reason_of
-from raftlog.text.display import iso_time, printable
+from raftlog.text.decoding import NotText, reason_of
 from raftlog.text.json_documents import (
     ARRAY_OF_OBJECTS,
     TextFollows,
@@ -29,14 +27,11 @@ from raftlog.text.tables import Table
 from raftlog.text.times import timestamp_of
 
 from . import hints
+from .field_paths import MISSING, field_of
+from .record_types import ANY_PARTITION, NOW, Headers, Record, Row
 from .rejects import RefusedLines, csv_line
 
-Headers: TypeAlias = list[tuple[str, bytes | None]]
 Refuse: TypeAlias = Callable[[bytes, str], None]  # Takes a line that can't be sent, and the reason.
-
-ANY_PARTITION: Final = -1
-MISSING: Final = object()  # The result of `field_of` for a field that does not exist.
-NOW: Final = 0  # With this timestamp, librdkafka uses the time of sending.
 RECORD_FIELDS: Final = (
     "key",
     "key_base64",
@@ -55,62 +50,6 @@ AS_BYTES: Final = "bytes"  # The value of --encoding for lines that are sent as 
 JSON_NAME: Final = re.compile(
     r"(?i).*\.(?:json|(?P<lines>jsonl|ndjson))(\.(gz|zst|xz|bz2|lz4|zip))?"
 )
-ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", "\\": "\\"}
-
-
-class Row(NamedTuple):
-    """The texts of a row of a CSV by column, and the number of its first line."""
-
-    cells: Mapping[str, str]
-    line: int
-    marks: DecimalMarks | None = None  # Shared by all rows of the file.
-    key_column: str | None = None
-
-
-class Record(NamedTuple):
-    """A record to produce."""
-
-    key: bytes | None
-    value: bytes | None
-    headers: Headers
-    partition: int = ANY_PARTITION
-    timestamp_ms: int = NOW
-    line: bytes = b""  # The input line. It is kept only if there is a rejects file.
-    row: Row | None = None  # The row of a CSV that the value was made from.
-    source: str = ""  # The topic that it was read from.
-    # The parts ("key", "value") that are sent as they are, even with a registry.
-    as_bytes: tuple[str, ...] = ()
-    # Returns other schema ids and texts to try if the key or the value does not fit its schema.
-    other_forms: Callable[[str], Iterable[tuple[Any, bytes]]] | None = None
-    is_copy: bool = False  # If the topic lacks its partition, its key chooses one.
-
-
-class Consumed(NamedTuple):
-    """A record that was consumed."""
-
-    topic: str
-    partition: int
-    offset: int
-    timestamp_ms: int | None
-    key: bytes | None
-    value: bytes | None
-    headers: Headers
-    # Why the key or the value could not be decoded, although it names a schema.
-    key_problem: str = ""
-    value_problem: str = ""
-    # The parts ("key", "value") that name no schema, although their topic has one.
-    plain: tuple[str, ...] = ()
-
-
-class Respelled(Consumed):
-    """A decoded record that earlier releases may have printed in another way."""
-
-    # Functions that return the earlier form of "key" and "value". Only a filter calls them.
-    conversions: Mapping[str, Callable[[], bytes]] = MappingProxyType({})
-
-    def earlier(self) -> Consumed:
-        texts = {part: convert() for part, convert in self.conversions.items()}
-        return self._replace(key=texts.get("key", self.key), value=texts.get("value", self.value))
 
 
 def records_of_lines(
@@ -463,121 +402,6 @@ def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
     )
 
 
-def json_line(record: Consumed) -> bytes:
-    """Return a record as one line of JSON, which `record_of_json` reads.
-
-    Bytes that are not UTF-8 are in base64.
-    """
-    fields: dict[str, Any] = {
-        "topic": record.topic,
-        "partition": record.partition,
-        "offset": record.offset,
-        "timestamp": record.timestamp_ms,
-    }
-    for name, content, problem in (
-        ("key", record.key, record.key_problem),
-        ("value", record.value, record.value_problem),
-    ):
-        text = _json_content(content)
-        fields |= {f"{name}_base64": text["base64"]} if isinstance(text, dict) else {name: text}
-        if problem or name in record.plain:
-            fields[f"{name}_error"] = (
-                problem or f"the {name} was not written with a schema registry"
-            )
-    if record.headers:
-        fields["headers"] = [[name, _json_content(value)] for name, value in record.headers]
-    return json.dumps(fields, ensure_ascii=False).encode() + b"\n"
-
-
-def printable_bytes(content: bytes) -> bytes:
-    """Like `printable`, for bytes. Those that are not UTF-8 are written as `\\xff`."""
-    return printable(content.decode(errors="backslashreplace")).encode()
-
-
-def compile_format(
-    text: str, *, for_terminal: bool = False, colour: Callable[[bytes], bytes] = bytes
-) -> Callable[[Consumed], bytes]:
-    r"""Return a function that formats records. Raises InvalidArgument.
-
-    The format has %k for the key, %v value, %J value as indented JSON, %o offset, %p partition, %t
-    topic, %T timestamp in ms, %D the same as a date in UTC, %h headers, %% a percent sign, and the
-    escapes \n, \t, \r, \0 and \\. `for_terminal` escapes the control characters in records, but not
-    those in the format. `colour` adds colours to indented JSON.
-    """
-    escaped = printable_bytes if for_terminal else bytes
-    writers: dict[str, Callable[[Consumed], bytes]] = {
-        "k": lambda record: escaped(record.key or b""),
-        "v": lambda record: escaped(record.value or b""),
-        "J": lambda record: colour(escaped(indented_json(record.value or b""))),
-        "o": lambda record: b"%d" % record.offset,
-        "p": lambda record: b"%d" % record.partition,
-        "t": lambda record: record.topic.encode(),
-        "T": lambda record: b"" if record.timestamp_ms is None else b"%d" % record.timestamp_ms,
-        "D": lambda record: (
-            b"" if record.timestamp_ms is None else iso_time(record.timestamp_ms).encode()
-        ),
-        "h": lambda record: escaped(headers_text(record.headers)),
-    }
-    parts: list[bytes | Callable[[Consumed], bytes]] = []
-    characters = iter(text)
-    for character in characters:
-        if character not in "%\\":
-            parts.append(encode_argument(character))
-            continue
-        following = next(characters, "")
-        if character == "\\" and following in ESCAPES and following:
-            parts.append(ESCAPES[following].encode())
-        elif character == "%" and following == "%":
-            parts.append(b"%")
-        elif character == "%" and following in writers and following:
-            parts.append(writers[following])
-        else:
-            raise InvalidArgument(
-                f"unknown {character + following!r} in --format; "
-                "use %k %v %J %o %p %t %T %D %h %% \\n \\t \\r \\0 \\\\"
-            )
-    return lambda record: b"".join(
-        part if isinstance(part, bytes) else part(record) for part in parts
-    )
-
-
-def indented_json(value: bytes) -> bytes:
-    """Return the value indented if it is JSON, and otherwise unchanged."""
-    try:
-        return exact_json.indented(value)
-    except (ValueError, RecursionError):
-        return value
-
-
-def field_of(document: Any, path: str) -> Any:
-    """Return the field with a path like `user.id` or `lines.0.price`, or MISSING.
-
-    A name may itself have dots.
-    """
-    if isinstance(document, dict) and path in document:
-        return document[path]
-    first, dot, rest = path.partition(".")
-    is_index = isinstance(document, list) and first.isdecimal() and len(first) < 10
-    if is_index and int(first) < len(document):
-        found = document[int(first)]
-        return field_of(found, rest) if dot else found
-    name = first
-    # Try longer and longer names, because the branch of a union has a name such as `shop.Closed`.
-    while dot and isinstance(document, dict):
-        if name in document and (found := field_of(document[name], rest)) is not MISSING:
-            return found
-        first, dot, rest = rest.partition(".")
-        name = f"{name}.{first}"
-    return MISSING
-
-
-def headers_text(headers: Sequence[tuple[str, bytes | None]]) -> bytes:
-    """Return `name=value,name=value`. A header without a value is only its name."""
-    return b",".join(
-        name.encode() if value is None else name.encode() + b"=" + value for name, value in headers
-    )
-
-
 def _reason(error: Exception, spell: Spelling) -> str:
     """Return why a text is not valid JSON."""
     if isinstance(error, json.JSONDecodeError):
@@ -650,13 +474,3 @@ def _bytes_of_base64(text: Any) -> bytes:
     if not isinstance(text, str):
         raise ValueError("base64 is not a string")
     return base64.b64decode(text, validate=True)
-
-
-def _json_content(content: bytes | None) -> str | dict[str, str] | None:
-    """Return a string or None, or `{"base64": "…"}` for bytes that are not UTF-8."""
-    if content is None:
-        return None
-    try:
-        return content.decode()
-    except UnicodeDecodeError:
-        return {"base64": base64.b64encode(content).decode()}
