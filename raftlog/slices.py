@@ -12,7 +12,7 @@ first slice never pauses.
 Background work is written as a generator that yields after each step. It can run in three ways:
 
 - `in_slices` runs one generator and pauses after each step. A step takes about a millisecond.
-- `Slices` runs many generators with smaller steps, the one with the smallest `size` first.
+- `SliceScheduler` runs many generators with smaller steps, in the order of their `size`.
 - `at_once` runs a generator without pauses, for example in a thread.
 
 `Turns` is for tasks that wake at the same time. It spreads them over several turns of the loop.
@@ -172,7 +172,7 @@ async def gather_paced(work: Iterable[Awaitable[Result]]) -> list[Result]:
         raise
 
 
-class Slices:
+class SliceScheduler:
     """Runs generators that yield after each small step, at most a fraction of a millisecond long.
 
     All generators together get one slice of SLICE_MS in each turn of the event loop. The generator

@@ -36,7 +36,7 @@ from raftlog.core.metadata.replay import apply_in_slices
 from raftlog.environment import Clock
 from raftlog.errors import ApiError, NotController, RecordListTooLarge, RequestTimedOut
 from raftlog.ids import ControllerEpoch, Offset
-from raftlog.slices import Slices
+from raftlog.slices import SliceScheduler
 
 # The limits of one log entry. This many records take 5 ms. A larger decision becomes a metadata
 # transaction over several entries.
@@ -113,7 +113,7 @@ class Decisions:
         self._deactivate = deactivate
         self._log: Proposals
         self._epoch: ControllerEpoch = 0
-        self._slices = Slices(clock)
+        self._slices = SliceScheduler(clock)
         self._queue: deque[_Queued] = deque()  # The first one is being decided.
         self._deciding: asyncio.Future[None] | None = None
         self._pending: deque[_Waiting] = deque()  # Decided, but not proposed yet.

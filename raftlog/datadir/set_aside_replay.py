@@ -24,7 +24,7 @@ from raftlog.codes import Code
 from raftlog.errors import MessageTooLarge
 from raftlog.ids import BROKERS_TOPICS, TopicPartition, format_uuid
 from raftlog.protocol.batches import BatchHeader, Compression, Record
-from raftlog.records.file_producer.expiry import EXPIRY_CONFIGS, ExpiryWatch
+from raftlog.records.librdkafka_producer.expiry import EXPIRY_CONFIGS, ExpiryWatch
 from raftlog.text.display import counted
 
 from .set_aside_records import Counts, History, Restoration, StoredSetAside, fingerprint

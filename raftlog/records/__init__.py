@@ -14,7 +14,7 @@ due_times.py          the header that says when a job may run
 waiting_jobs.py       how a queue stores its delayed jobs
 identity.py           tells whether a stored position still belongs to a topic's log
 
-file_producer/        sends files, generators and transactions, with librdkafka
+librdkafka_producer/  sends files, generators and transactions, with librdkafka
 shared_producer/      sends the lists of records of concurrent calls in shared batches
 record_reader/        reads records, alone or in a consumer group
 batch_fetcher/        fetches batches from the leaders, and unpacks them

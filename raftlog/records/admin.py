@@ -32,17 +32,17 @@ from raftlog.client.interrupts import Interrupts
 from raftlog.client.program_warnings import warn_program
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
-from raftlog.records.file_producer.expiry import ExpiryWatch
+from raftlog.records.librdkafka_producer.expiry import ExpiryWatch
 from raftlog.system.clocks import monotonic_s
 from raftlog.text.spelling import as_keyword
 
 from .consuming import LIBRARY, ConsumeOptions, Consumption, Decode
 from .delivery_problems import ends_sending, error_of_kind
-from .file_producer.placement import Placement
-from .file_producer.producers import DELIVERY_TIMEOUT_S_DEFAULT
-from .file_producer.sender import POLL_EVERY, Sender
 from .kept_producers import KeptProducers
 from .kept_schemas import KeptSchemas
+from .librdkafka_producer.placement import Placement
+from .librdkafka_producer.producers import DELIVERY_TIMEOUT_S_DEFAULT
+from .librdkafka_producer.sender import POLL_EVERY, Sender
 from .producing import ProduceOptions, with_original_topic
 from .record import ConsumedRecord, Record, Structured, record_of
 from .record_file import RecordFile, check_file, reading

@@ -27,7 +27,7 @@ from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 from raftlog.text.spelling import Spelling, as_keyword, as_option
 
-from .file_producer.ignored_properties import warn_for_reader
+from .librdkafka_producer.ignored_properties import warn_for_reader
 from .record_reader.filters import compile_filter
 from .record_reader.ranges import Range, find_range
 from .record_reader.reader import (

@@ -20,12 +20,12 @@ from raftlog.client.errors import Unreachable
 from raftlog.system.clocks import monotonic_s
 from raftlog.system.descriptors import after_fork
 
-from .file_producer.producers import has_topic
-from .file_producer.topics import Layout, Topic
+from .librdkafka_producer.producers import has_topic
+from .librdkafka_producer.topics import Layout, Topic
 from .producing import ProduceOptions
 
 if TYPE_CHECKING:
-    from raftlog.records.file_producer.connection_watch import WatchedProducer
+    from raftlog.records.librdkafka_producer.connection_watch import WatchedProducer
 
 # A producer has threads and sockets for each broker, so further calls wait for their turn.
 PRODUCERS_MAX: Final = 4

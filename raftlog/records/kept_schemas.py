@@ -27,7 +27,7 @@ from raftlog.ids import SCHEMAS_TOPIC, TopicPartition
 from raftlog.registry.embedded import LazyRegistry
 from raftlog.system.clocks import monotonic_s
 
-from .file_producer.topics import Topic
+from .librdkafka_producer.topics import Topic
 from .producing import ProduceOptions
 from .schemas.registry_access import LOCAL, open_registry
 from .text.record_types import Record

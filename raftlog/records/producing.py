@@ -22,17 +22,17 @@ from raftlog.client.session import Session
 from raftlog.text.spelling import Spelling, as_option
 
 from .delivery_problems import Refusal
-from .file_producer.ignored_properties import warn_for_producer
-from .file_producer.partitioners import choose_partitioner
-from .file_producer.producers import COMPRESSIONS, open_producer, settings_for
-from .file_producer.sender import Sender, TransactionalSender
+from .librdkafka_producer.ignored_properties import warn_for_producer
+from .librdkafka_producer.partitioners import choose_partitioner
+from .librdkafka_producer.producers import COMPRESSIONS, open_producer, settings_for
+from .librdkafka_producer.sender import Sender, TransactionalSender
 from .text.record_types import Record
 from .text.rejects import RefusedLines, Rejects
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
 
-    from raftlog.records.file_producer.connection_watch import WatchedProducer
+    from raftlog.records.librdkafka_producer.connection_watch import WatchedProducer
 
     from .schemas.registry import SchemaRegistry
 

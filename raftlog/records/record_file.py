@@ -14,7 +14,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.text.spelling import as_keyword
 
-from .file_producer.file_check import NOTHING_SENT, limits_of, read_through
+from .librdkafka_producer.file_check import NOTHING_SENT, limits_of, read_through
 from .producing import ProduceOptions, with_original_topic
 from .record import Content, Record
 from .text import record_types

@@ -33,7 +33,7 @@ from raftlog.broker.coordinators.share_states import ShareCoordinators
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
 from raftlog.broker.links.watch import LinkWatch
 from raftlog.broker.repair.service import RepairService
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.sharing.config import ShareConfigs
 from raftlog.broker.sharing.dead_letters import DeadLetterWriter
 from raftlog.broker.sharing.share_groups import ShareGroups

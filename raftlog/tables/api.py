@@ -21,9 +21,9 @@ from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.client.session import TIMEOUT_S_DEFAULT
 from raftlog.extras import needed_for, require
 from raftlog.records.admin import Produced, as_client_errors
-from raftlog.records.file_producer.ignored_properties import warn_for_reader
-from raftlog.records.file_producer.partitioners import choose_partitioner, named_partitioner
-from raftlog.records.file_producer.placement import Placement
+from raftlog.records.librdkafka_producer.ignored_properties import warn_for_reader
+from raftlog.records.librdkafka_producer.partitioners import choose_partitioner, named_partitioner
+from raftlog.records.librdkafka_producer.placement import Placement
 from raftlog.records.record_reader.reader import Events
 from raftlog.records.schemas.registry_access import LOCAL
 from raftlog.text.shell import shell_command

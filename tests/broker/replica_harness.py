@@ -16,7 +16,7 @@ from typing import Any
 
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.transactions.shared_requests import GatheredRequests
 from raftlog.broker.transactions.verification import (
     ADD_PARTITIONS_TO_TXN,

@@ -13,7 +13,7 @@ from raftlog.broker.coordinators.loader import LogLoader, Replayed, Urgency
 from raftlog.core.coordinators.tenants import GROUPS
 from raftlog.ids import TopicPartition
 from raftlog.protocol.batches import Record, encode_batch
-from raftlog.slices import Slices
+from raftlog.slices import SliceScheduler
 
 BATCH_RECORDS = 100
 KEYS = 7
@@ -45,7 +45,7 @@ class Partitions:
         self.states: dict[int, Replayed[Any]] = {}
         self.order: list[int] = []
         self.loader = LogLoader(
-            replace(GROUPS, decode=lambda key, value: (key, value)), Slices(LoopClock())
+            replace(GROUPS, decode=lambda key, value: (key, value)), SliceScheduler(LoopClock())
         )
         for partition, count in batches.items():
             name = TopicPartition("t", partition)

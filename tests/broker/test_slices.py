@@ -10,7 +10,7 @@ from coordinator_fakes import LoopClock, virtually
 
 from raftlog.broker.coordinators.timers import KeyTimers
 from raftlog.environment import Clock
-from raftlog.slices import SLICE_MS, STEPS_PER_SLICE_MAX, Slices, Turns
+from raftlog.slices import SLICE_MS, STEPS_PER_SLICE_MAX, SliceScheduler, Turns
 
 
 class StepClock(Clock):
@@ -45,7 +45,7 @@ async def turns_until(future: asyncio.Future[str]) -> int:
 
 def test_the_smallest_computation_runs_first_with_one_slice_per_turn() -> None:
     async def scenario() -> None:
-        slices = Slices(StepClock())
+        slices = SliceScheduler(StepClock())
         done = list[str]()
         large = slices.run(steps("large", 10, done), size=100)
         small = slices.run(steps("small", 10, done), size=1)
@@ -62,7 +62,7 @@ def test_the_smallest_computation_runs_first_with_one_slice_per_turn() -> None:
 
 def test_a_slice_ends_even_if_the_clock_stands_still() -> None:
     async def scenario() -> None:
-        future = Slices(LoopClock()).run(steps("a", 3 * STEPS_PER_SLICE_MAX, []))
+        future = SliceScheduler(LoopClock()).run(steps("a", 3 * STEPS_PER_SLICE_MAX, []))
         assert await turns_until(future) >= 3
 
     virtually(scenario)
@@ -74,7 +74,7 @@ def test_an_error_or_a_cancellation_ends_only_one_computation() -> None:
         raise ValueError("broken")
 
     async def scenario() -> None:
-        slices = Slices(StepClock())
+        slices = SliceScheduler(StepClock())
         done = list[str]()
         broken = slices.run(failing())
         cancelled = slices.run(steps("b", 9, done))
@@ -96,7 +96,7 @@ def timers(scenario: Callable[[KeyTimers, list[tuple[str, int]]], Awaitable[None
             KeyTimers(
                 lambda key: due.append((key, clock.monotonic_ms())),
                 clock=clock,
-                slices=Slices(clock),
+                slices=SliceScheduler(clock),
             ),
             due,
         )

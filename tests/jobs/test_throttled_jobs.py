@@ -18,7 +18,7 @@ from raftlog.ids import TopicPartition
 from raftlog.jobs.runtime.throttles import throttle_of
 from raftlog.jobs.runtime.work import OtherSource, Task
 from raftlog.pipeline.reports import Throttle
-from raftlog.records.file_producer.producers import open_producer
+from raftlog.records.librdkafka_producer.producers import open_producer
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.pipeline.test_verdict_of_jobs import report

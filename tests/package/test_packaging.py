@@ -22,7 +22,7 @@ from raftlog.client.session import Session
 from raftlog.errors import ConfigError
 from raftlog.extras import needed_for
 from raftlog.protocol import checksum
-from raftlog.records.file_producer.producers import open_producer
+from raftlog.records.librdkafka_producer.producers import open_producer
 from raftlog.version import VERSION
 
 ROOT = Path(__file__).parents[2]
@@ -107,7 +107,7 @@ def test_a_client_says_that_confluent_kafka_is_missing(
 ) -> None:
     monkeypatch.setitem(sys.modules, "confluent_kafka", None)
     monkeypatch.delitem(
-        sys.modules, "raftlog.records.file_producer.connection_watch", raising=False
+        sys.modules, "raftlog.records.librdkafka_producer.connection_watch", raising=False
     )
     session = Session(bootstrap_servers="127.0.0.1:1")
     openers = {"producer": lambda: open_producer(session, {}), "consumer": session.consumer}

@@ -12,7 +12,7 @@ import pytest
 
 import raftlog
 from raftlog import Admin
-from raftlog.records.file_producer import expiry
+from raftlog.records.librdkafka_producer import expiry
 from raftlog.records.record import Record
 from raftlog.testing import Cluster
 from tests.in_process import run_here

@@ -4,8 +4,8 @@ import pytest
 from confluent_kafka import KafkaException
 
 from raftlog.client.session import Session
-from raftlog.records.file_producer.producers import open_producer
-from raftlog.records.file_producer.transaction_calls import kafka_error_of
+from raftlog.records.librdkafka_producer.producers import open_producer
+from raftlog.records.librdkafka_producer.transaction_calls import kafka_error_of
 from raftlog.testing import Cluster
 from tests.waiting import eventually
 

@@ -24,8 +24,12 @@ from raftlog.client.topic_changes import TopicChanges
 from raftlog.ids import TopicPartition
 from raftlog.protocol import batches
 from raftlog.protocol.compression import Compression
-from raftlog.records.file_producer import topics
-from raftlog.records.file_producer.partitioners import _HASHES, OF_LIBRDKAFKA, librdkafka_partition
+from raftlog.records.librdkafka_producer import topics
+from raftlog.records.librdkafka_producer.partitioners import (
+    _HASHES,
+    OF_LIBRDKAFKA,
+    librdkafka_partition,
+)
 from raftlog.system import sockets
 from raftlog.testing import Cluster
 from tests.seeds import seeds
@@ -246,7 +250,7 @@ def test_keys_go_where_librdkafka_puts_them(
     cluster.create_topic(partitioner, partitions=7)
     admin.produce(partitioner, records, partitioner=partitioner)
     # Older releases of confluent-kafka do not offer the hashes.
-    with mock.patch("raftlog.records.file_producer.partitioners._hash_of", _HASHES.get):
+    with mock.patch("raftlog.records.librdkafka_producer.partitioners._hash_of", _HASHES.get):
         admin.produce(partitioner, records, partitioner=partitioner)
     admin.produce(partitioner, iter(records), partitioner=partitioner)
     assert len({(each.key, each.partition) for each in cluster.records(partitioner)}) == len(keys)

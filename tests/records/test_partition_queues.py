@@ -10,8 +10,8 @@ import pytest
 
 from raftlog.client.session import Session
 from raftlog.codes import Code
-from raftlog.records.file_producer.file_check import Limits
-from raftlog.records.file_producer.topics import Layout, Topic
+from raftlog.records.librdkafka_producer.file_check import Limits
+from raftlog.records.librdkafka_producer.topics import Layout, Topic
 from raftlog.records.shared_producer.delivery import Delivery, Format
 from raftlog.records.shared_producer.queues import NO_ANSWER, Batch, TopicQueue
 from raftlog.records.shared_producer.waiting import Blocking

@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.records.file_producer import sender
+from raftlog.records.librdkafka_producer import sender
 from raftlog.records.text.record_types import Record
 
 

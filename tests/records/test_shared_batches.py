@@ -22,7 +22,7 @@ from opentelemetry import trace
 from raftlog import Admin, InvalidArgument, NotFound, Record, RecordFile, Refused, Unreachable
 from raftlog.client.topic_changes import TopicChanges
 from raftlog.client.wire import WireClient
-from raftlog.records.file_producer.partitioners import librdkafka_partition
+from raftlog.records.librdkafka_producer.partitioners import librdkafka_partition
 from raftlog.records.record import JobRecord
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S, eventually, until

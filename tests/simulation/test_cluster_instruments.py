@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.chaos.checking.histories import Verdict
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import NoOpRecord

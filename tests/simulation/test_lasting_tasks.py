@@ -13,7 +13,7 @@ import pytest
 import raftlog
 from raftlog.background import lasting, repeat
 from raftlog.broker.repair.scrubber import Scrubber
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster

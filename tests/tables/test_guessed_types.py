@@ -368,7 +368,7 @@ def expiring(topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setattr(Scanner, "chunks", deleting)
     monkeypatch.setattr("raftlog.jobs.sink.appends.reading.SAMPLE_DEFAULT", 2)
-    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.FIRST_SAMPLE", 2)
+    monkeypatch.setattr("raftlog.jobs.sink.upserts.builder.FIRST_SAMPLE", 2)
     return topic
 
 

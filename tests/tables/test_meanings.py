@@ -97,7 +97,7 @@ def test_the_first_words_decide_no_type_of_an_upsert(
     admin: Admin,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.FIRST_SAMPLE", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.upserts.builder.FIRST_SAMPLE", 1)
     words = '{"n": "n/a", "land": "NA", "room": "12B"}'
     topic = topic_with(Record(words, key="1"))
     others = '{"n": 9.5, "land": "DE", "room": 1}'

@@ -18,7 +18,7 @@ import pytest
 from kafka.partitioner.default import murmur2
 
 from raftlog import Admin, ClientError, InvalidArgument, Record
-from raftlog.records.file_producer.partitioners import java_partition, librdkafka_partition
+from raftlog.records.librdkafka_producer.partitioners import java_partition, librdkafka_partition
 from raftlog.records.schemas.registry import SchemaRegistry
 from raftlog.testing import Cluster
 from tests.in_process import run_here

@@ -13,7 +13,7 @@ from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.records.consuming import COMMAND, OFFSET_MIN, ConsumeOptions, Consumption
-from raftlog.records.file_producer.ignored_properties import warn_for_reader
+from raftlog.records.librdkafka_producer.ignored_properties import warn_for_reader
 from raftlog.records.record_reader.reader import (
     ISOLATIONS,
     READ_COMMITTED,

@@ -17,15 +17,15 @@ from raftlog.admin.queries.topics import ensure_topic
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.records.delivery_problems import Refusal
-from raftlog.records.file_producer.file_check import Limits, limits_of
-from raftlog.records.file_producer.partitioners import named_partitioner
-from raftlog.records.file_producer.placement import Placement
-from raftlog.records.file_producer.producers import (
+from raftlog.records.librdkafka_producer.file_check import Limits, limits_of
+from raftlog.records.librdkafka_producer.partitioners import named_partitioner
+from raftlog.records.librdkafka_producer.placement import Placement
+from raftlog.records.librdkafka_producer.producers import (
     DELIVERY_TIMEOUT_S_DEFAULT,
     has_topic,
 )
-from raftlog.records.file_producer.sender import POLL_EVERY, Sender
-from raftlog.records.file_producer.source_partitions import with_partitions
+from raftlog.records.librdkafka_producer.sender import POLL_EVERY, Sender
+from raftlog.records.librdkafka_producer.source_partitions import with_partitions
 from raftlog.records.producing import ProduceOptions
 from raftlog.records.text.input import (
     Layout,
@@ -63,7 +63,7 @@ from .typed_csv import declared_for_csv
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
 
-    from raftlog.records.file_producer.connection_watch import WatchedProducer
+    from raftlog.records.librdkafka_producer.connection_watch import WatchedProducer
 
 # The values of --acks, and the same for `Admin.produce`.
 ACKS: Final[dict[str, str | int]] = {"0": 0, "1": 1, "all": "all", "-1": "all"}

@@ -12,8 +12,13 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.file_producer.file_check import NOTHING_SENT, Needs, is_regular, read_through
-from raftlog.records.file_producer.producers import RECORD_BYTES_MAX
+from raftlog.records.librdkafka_producer.file_check import (
+    NOTHING_SENT,
+    Needs,
+    is_regular,
+    read_through,
+)
+from raftlog.records.librdkafka_producer.producers import RECORD_BYTES_MAX
 from raftlog.records.producing import ProduceOptions, with_original_topic
 from raftlog.records.schemas.declared_types import Declaration
 from raftlog.records.text import hints

@@ -18,7 +18,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.extras import needed_for
 from raftlog.jobs.query.options import Options
 from raftlog.jobs.runtime.work import Task
-from raftlog.records.file_producer.ignored_properties import warn_for_reader
+from raftlog.records.librdkafka_producer.ignored_properties import warn_for_reader
 from raftlog.records.record_reader.reader import Events
 from raftlog.records.text.input import lines_from, opened
 from raftlog.tables import SAMPLE_DEFAULT

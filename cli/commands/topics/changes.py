@@ -21,7 +21,7 @@ from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import TopicPartition
-from raftlog.records.file_producer.partitioners import SPLIT_KEY_ADVICE
+from raftlog.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
 
 from ...command import CommandSession, command
 from ...config_changes import change

@@ -23,7 +23,7 @@ from raftlog.broker.archive.replica_state import NO_RETRY, Retry, TieredReplicaS
 from raftlog.broker.archive.schemas import SchemasFirst
 from raftlog.broker.archive.uploads import DUE_SHARE
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.archive.envelope import NewerFormat
 from raftlog.errors import CorruptMessage, KafkaStorageError, StorageError, StoreError
 from raftlog.ids import REMOTE_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, Offset, TopicName

@@ -27,7 +27,7 @@ from raftlog.broker.archive.partition_progress import Mode, Recorded
 from raftlog.broker.archive.replica_state import TieredReplicaState
 from raftlog.broker.coordinators.groups import GroupCoordinators, topics_with_stale_offsets
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.archive.moment_steps import Answer, Question, Step
 from raftlog.core.archive.moments import Cut, MomentId
 from raftlog.core.log.epochs import EpochCache

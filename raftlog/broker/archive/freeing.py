@@ -37,7 +37,7 @@ from raftlog.broker.archive.partition_progress import PartitionProgress
 from raftlog.broker.archive.previews import Shown
 from raftlog.broker.archive.removals import SEGMENTS_PER_STEP, Removals
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.archive import records, state
 from raftlog.core.archive.backups import (
     BACKUPS,

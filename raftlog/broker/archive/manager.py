@@ -50,7 +50,7 @@ from raftlog.broker.coordinators.groups import GroupCoordinators
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.reads import EARLIEST_LOCAL_TIMESTAMP_MS
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.core.archive.catalog import Catalog
 from raftlog.core.archive.status import Status

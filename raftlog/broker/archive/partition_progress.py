@@ -16,7 +16,7 @@ from typing import NamedTuple
 from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.replica_state import TieredReplicaState, archive_name
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.core.archive.backups import Head, Stamp
 from raftlog.core.archive.moments import MomentId

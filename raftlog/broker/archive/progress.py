@@ -17,7 +17,7 @@ from raftlog.broker.archive.archive import PARTITIONS_PER_SLICE, QUIET_FAILURES,
 from raftlog.broker.archive.backup_scheduler import BackupScheduler
 from raftlog.broker.archive.partition_progress import Mode, PartitionProgress, is_excluded
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.archive.envelope import pack
 from raftlog.core.archive.progress import (
     PROGRESS,

@@ -37,7 +37,7 @@ from raftlog.broker.archive.backup_scheduler import BackupScheduler
 from raftlog.broker.archive.partition_progress import Mode, PartitionProgress
 from raftlog.broker.archive.replica_state import TieredReplicaState
 from raftlog.broker.cluster.controller_channel import ControllerRequests
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.topic import TopicConfig
 from raftlog.core.archive import records
 from raftlog.core.archive.objects import key_of

@@ -14,7 +14,7 @@ from raftlog.broker.archive.backup_scheduler import BackupScheduler
 from raftlog.broker.archive.cuts import OF_GROUPS
 from raftlog.broker.archive.partition_progress import Mode, PartitionProgress, is_excluded
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.archive.last_stop import LAST_STOP_FILE, REFUSED, LastStop
 from raftlog.environment import Files
 from raftlog.errors import StorageError

@@ -16,7 +16,7 @@ from raftlog.broker.coordinators.partition import Decide
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.broker.coordinators.share_offsets import initialize_states, storing
 from raftlog.broker.coordinators.share_state_client import ShareStateClient
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.groups.consumer.records import ResolvedRegex
 from raftlog.core.coordinators.groups.consumer.resolving import ResolveRegexes, store_resolved

@@ -22,7 +22,7 @@ from raftlog.core.log.replay.latest_per_key import KeyedRecord, LatestPerKey
 from raftlog.errors import ApiError, MessageTooLarge
 from raftlog.ids import Offset, ProducerId, TopicPartition
 from raftlog.protocol.batches import NO_PRODUCER_ID, iterate_batches
-from raftlog.slices import Slices, Turns
+from raftlog.slices import SliceScheduler, Turns
 
 # Following decodes every record. With a larger backlog, loading the log again is probably faster.
 BACKLOG_RECORDS_MAX: Final = 50_000
@@ -34,8 +34,8 @@ LARGE_VALUE_BYTES: Final = 4096
 STEPS_PER_JOB: Final = 50
 # A load that nothing waits for pauses after this time, for as long. So it uses at most half a core.
 BURST_S: Final = 0.01
-# `Slices` runs the smallest job first. Each lower level of urgency adds this to a job's size, so a
-# more urgent log goes first however large it is.
+# `SliceScheduler` runs the smallest job first. Each lower level of urgency adds this to a job's
+# size, so a more urgent log goes first however large it is.
 URGENCY_BYTES: Final = 2**60
 
 logger = logging.getLogger(__name__)
@@ -137,7 +137,7 @@ class LogLoader(Generic[AnyShard]):
     each load holds one read in memory, and the newest record of each of its keys.
     """
 
-    def __init__(self, tenant: Tenant[AnyShard], slices: Slices) -> None:
+    def __init__(self, tenant: Tenant[AnyShard], slices: SliceScheduler) -> None:
         self._tenant = tenant
         self._slices = slices
         self._is_transactional = isinstance(tenant.new_shard(), TransactionalShard)

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from raftlog.background import TIMER_PRECISION_S, Alarm
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.coordinators.shard import KeyValue
 from raftlog.core.coordinators.steps import ITEMS_PER_STEP, Steps
 from raftlog.core.log.producers import EndMarker

@@ -37,7 +37,7 @@ from raftlog.broker.coordinators.log import (
 from raftlog.broker.coordinators.standby import REPLICA_GONE, Standby
 from raftlog.broker.coordinators.timers import KeyTimers
 from raftlog.broker.coordinators.turns import KeyTurns
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.coordinators.shard import (
     LATER,
     Answer,
@@ -59,7 +59,7 @@ from raftlog.errors import (
     error_for,
 )
 from raftlog.ids import LeaderEpoch, Offset, TopicPartition
-from raftlog.slices import Slices, at_once, others_run
+from raftlog.slices import SliceScheduler, at_once, others_run
 
 # Replies in one iteration of the event loop. Encoding and sending one takes up to 0.2 ms.
 ANSWERS_PER_TURN: Final = 32
@@ -109,7 +109,7 @@ class CoordinatorPartition(Generic[AnyShard]):
         work: Work[AnyShard],
         appends: ReplicaManager,
         standby: Standby[AnyShard],
-        slices: Slices,
+        slices: SliceScheduler,
         clock: Clock,
         context: Callable[[Ticket], TurnContext],
         on_failure: Callable[[], None],

@@ -22,7 +22,7 @@ from raftlog.broker.coordinators.loader import LogLoader
 from raftlog.broker.coordinators.log import ClientTransaction, TransactionMarker
 from raftlog.broker.coordinators.partition import CoordinatorPartition, Decide, Reply, Work
 from raftlog.broker.coordinators.standby import Standby
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.shard import AnyShard, Instant, Tenant, Ticket, TurnContext
 from raftlog.core.log.producers import EndMarker
@@ -30,7 +30,7 @@ from raftlog.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.environment import Environment
 from raftlog.errors import CoordinatorNotAvailable, NotCoordinator
 from raftlog.ids import LeaderEpoch, NodeId, ProducerEpoch, ProducerId, TopicPartition
-from raftlog.slices import Slices, paced
+from raftlog.slices import SliceScheduler, paced
 
 READY_WAIT_MS: Final = 5_000  # As long as a write may take.
 
@@ -70,7 +70,7 @@ class CoordinatorRuntime(Generic[AnyShard]):
         self._replicas = replicas
         self._metadata = metadata
         self._auto_topics = auto_topics
-        self._slices = Slices(environment.clock)
+        self._slices = SliceScheduler(environment.clock)
         self._loader = LogLoader(tenant, self._slices)
         # For each partition that this broker hosts or has hosted.
         self._standbys: dict[int, Standby[AnyShard]] = {}

@@ -16,7 +16,7 @@ from raftlog.broker.coordinators.partition import Decide
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.broker.coordinators.share_state_client import REQUEST_TIMEOUT_MS, ShareStateClient
 from raftlog.broker.replication.partitions.reads import LATEST_TIMESTAMP_MS
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.coordinators.groups.consumer.assignors import Place
 from raftlog.core.coordinators.groups.shard import GroupShard
 from raftlog.core.coordinators.groups.share.states import (

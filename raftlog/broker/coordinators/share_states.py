@@ -16,7 +16,7 @@ from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.coordinators.partition import Decide, Reply
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.core.coordinators.shard import Outcome, TurnContext
 from raftlog.core.coordinators.share.records import SharePartition

@@ -14,7 +14,7 @@ from typing import Final, Generic
 from raftlog.background import OccasionalWork
 from raftlog.broker.coordinators.loader import LogLoader, Replayed, UnreadableRecord, Urgency
 from raftlog.broker.replication.committed import LogChanged
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.coordinators.shard import AnyShard, Tenant
 from raftlog.errors import (
     KafkaStorageError,
@@ -23,7 +23,7 @@ from raftlog.errors import (
     UnknownTopicOrPartition,
 )
 from raftlog.ids import TopicPartition
-from raftlog.slices import Slices
+from raftlog.slices import SliceScheduler
 
 GATHER_MS: Final = 100  # A follower collects committed records this long before it replays them.
 REPAIR_WAIT_MS: Final = 500  # How often to check whether a damaged log is repaired.
@@ -49,7 +49,7 @@ class Standby(Generic[AnyShard]):
         tenant: Tenant[AnyShard],
         replicas: ReplicaManager,
         loader: LogLoader[AnyShard],
-        slices: Slices,
+        slices: SliceScheduler,
         is_preferred: Callable[[], bool],
         is_in_sync: Callable[[], bool],
     ) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator
 from heapq import heappop, heappush
 
 from raftlog.environment import Clock, Timer
-from raftlog.slices import Slices
+from raftlog.slices import SliceScheduler
 
 
 class KeyTimers:
@@ -16,7 +16,9 @@ class KeyTimers:
     Many keys that are due at once are handled in slices, so that the event loop is not blocked.
     """
 
-    def __init__(self, on_due: Callable[[str], object], *, clock: Clock, slices: Slices) -> None:
+    def __init__(
+        self, on_due: Callable[[str], object], *, clock: Clock, slices: SliceScheduler
+    ) -> None:
         self._on_due = on_due
         self._clock = clock
         self._slices = slices

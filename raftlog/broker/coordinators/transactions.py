@@ -17,7 +17,7 @@ from raftlog.broker.cluster.producer_churn import ProducerChurn
 from raftlog.broker.cluster.producer_ids import ProducerIds
 from raftlog.broker.coordinators.partition import Decide, Reply
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.transactions.commit_pause import CommitPause
 from raftlog.broker.transactions.markers import MarkerSender
 from raftlog.config.node import Settings

@@ -13,7 +13,7 @@ from raftlog.broker.cluster.broker_channels import BrokerChannels
 from raftlog.broker.cluster.controller_channel import ControllerRequests
 from raftlog.broker.links.probes import Prober
 from raftlog.broker.links.reports import LinkReporter
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.core.metadata.entities import Broker
 from raftlog.core.metadata.features import PROBES_FEATURE

@@ -12,7 +12,7 @@ from raftlog.broker.repair.history import ScrubHistory
 from raftlog.broker.repair.scheduler import RepairScheduler
 from raftlog.broker.repair.scrubber import Scrubber, Selection
 from raftlog.broker.replication.disks.lost_segments import REMOVED
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.environment import Environment
 from raftlog.protocol.scrub_report import OpenDamage, ScrubProgress, ScrubReport

@@ -1,8 +1,8 @@
 """Replication: the partitions that this broker hosts, as a leader or as a follower.
 
-Start with replicas.py, which the request handlers and the coordinators call.
+Start with replica_manager.py, which the request handlers and the coordinators call.
 
-replicas.py           `ReplicaManager`: the entry for appends, fetches and deletions
+replica_manager.py    the entry for appends, fetches and deletions
 roles.py              applies the cluster image: which partitions to lead, follow or remove
 joint_appends.py      appends the batches of several producers in one write
 batch_validator.py    opens produced batches without holding the event loop

@@ -14,7 +14,7 @@ from typing import Final, Protocol, TypeAlias
 
 from raftlog.broker.replication.batch_validator import TURN_WORK_MAX
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.log.intake import Intake
 from raftlog.core.log.producers import NextBatch
 from raftlog.core.log.sampling import BATCH_OVERHEAD_BYTES, Sampler

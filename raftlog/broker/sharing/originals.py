@@ -11,7 +11,7 @@ from bisect import bisect_left
 from functools import partial
 from typing import Final, TypeAlias
 
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.broker.sharing.share_fetch import read_log
 from raftlog.environment import Buffer, in_memory

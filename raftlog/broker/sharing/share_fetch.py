@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget, Isolation
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.broker.sharing.opened_batches import OpenedBatches
 from raftlog.core.sharing.records_in_flight import Acquired

@@ -19,7 +19,7 @@ from msgspec import Struct
 from raftlog.background import BackgroundTasks
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.coordinators.share_state_client import ShareStateClient
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.sharing import share_fetch
 from raftlog.broker.sharing.config import ShareConfig
 from raftlog.broker.sharing.leader import ShareCounts, SharePartitionLeader

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final, Protocol
 
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.transactions.markers import TransactionEnd
 from raftlog.broker.transactions.shared_requests import PartitionErrors
 from raftlog.core.log.producers import EndMarker

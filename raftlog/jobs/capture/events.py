@@ -18,7 +18,7 @@ from raftlog.records.captured.values import (
     ValueType,
     converter_of,
 )
-from raftlog.records.file_producer.partitioners import java_partition
+from raftlog.records.librdkafka_producer.partitioners import java_partition
 from raftlog.version import VERSION
 
 from .encodings import Encodings, Envelope, Source

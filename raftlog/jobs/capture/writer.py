@@ -29,7 +29,7 @@ from raftlog.records.captured.definitions import (
     encode_definition,
     key_of,
 )
-from raftlog.records.file_producer.producers import QUEUE_KIB_MAX
+from raftlog.records.librdkafka_producer.producers import QUEUE_KIB_MAX
 from raftlog.system.clocks import monotonic_s
 
 from .checkpoints import Checkpoints

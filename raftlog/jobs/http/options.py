@@ -11,7 +11,7 @@ from typing import Final
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.pipeline.owners import is_bookkeeping
-from raftlog.records.file_producer.partitioners import choose_partitioner
+from raftlog.records.librdkafka_producer.partitioners import choose_partitioner
 
 from .signatures import SCHEMES
 

@@ -27,7 +27,7 @@ from raftlog.pipeline.positions import Loss, Tail
 from raftlog.records.batch_fetcher.fetcher import End, Fetched, Fetcher, Gap, Lost, Unreadable
 from raftlog.records.batch_fetcher.request_size import BYTES_MAX, RequestSize
 from raftlog.records.batch_fetcher.unpacking import Batches
-from raftlog.records.file_producer.expiry import JOB_INTERVAL_S, ExpiryWatch
+from raftlog.records.librdkafka_producer.expiry import JOB_INTERVAL_S, ExpiryWatch
 from raftlog.text.display import duration_text, offsets_text
 
 from .losses import Reason, Stop, diverged

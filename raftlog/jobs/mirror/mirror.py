@@ -48,7 +48,7 @@ from raftlog.pipeline.problems import Cause, Problem
 from raftlog.protocol.acls import Operation
 from raftlog.records.batch_fetcher.leaders import DOUBT_S
 from raftlog.records.captured.definitions import places_of
-from raftlog.records.file_producer.expiry import expiry_configs
+from raftlog.records.librdkafka_producer.expiry import expiry_configs
 from raftlog.text.display import offsets_text
 
 from .copier import Copier

@@ -20,8 +20,8 @@ from raftlog.jobs.runtime.logged import LogOnly
 from raftlog.jobs.runtime.work import Obstacle, PossibleLoss
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.definitions import Definition, places_text
-from raftlog.records.file_producer.partitioners import SPLIT_KEY_ADVICE
 from raftlog.records.identity import mirror_configs
+from raftlog.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
 from raftlog.records.record_reader.reader import Events
 from raftlog.tables.changes.captured import checked_definition, has_other_producer
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE

@@ -29,8 +29,8 @@ from raftlog.jobs.runtime.writer import (
 from raftlog.pipeline.gaps import clear_gap, note_gap
 from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.erasure import PERIOD, PERIOD_MS_DEFAULT
-from raftlog.records.file_producer.expiry import JOB_INTERVAL_S, ExpiryWatch, expiry_configs
-from raftlog.records.file_producer.partitioners import choose_partitioner, partition_of
+from raftlog.records.librdkafka_producer.expiry import JOB_INTERVAL_S, ExpiryWatch, expiry_configs
+from raftlog.records.librdkafka_producer.partitioners import choose_partitioner, partition_of
 from raftlog.records.record_reader.reader import Events
 from raftlog.records.text.record_types import Headers, Record
 from raftlog.tables.client import TableClient

@@ -19,7 +19,7 @@ from raftlog.jobs.runtime.logged import LogOnly
 from raftlog.jobs.runtime.work import Obstacle
 from raftlog.pipeline.open_gaps import GAPS_MAX, as_gap
 from raftlog.pipeline.problems import Cause, Problem
-from raftlog.records.file_producer.expiry import LIKELY_SECONDS
+from raftlog.records.librdkafka_producer.expiry import LIKELY_SECONDS
 from raftlog.tables.client import TableClient
 from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from raftlog.tables.scan import Offsets, Scanner, Topic

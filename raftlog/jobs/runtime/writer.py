@@ -23,14 +23,14 @@ from raftlog.extras import needed_for
 from raftlog.ids import TopicName, TopicPartition
 from raftlog.pipeline.problems import Cause
 from raftlog.records.delivery_problems import error_of_kind, why_refused
-from raftlog.records.file_producer.producers import (
+from raftlog.records.librdkafka_producer.producers import (
     LINGER_MS,
     QUEUE_KIB_MAX,
     RECORD_BYTES_MAX,
     has_topic,
     open_producer,
 )
-from raftlog.records.file_producer.transaction_calls import STEP_S, finish, kafka_error_of
+from raftlog.records.librdkafka_producer.transaction_calls import STEP_S, finish, kafka_error_of
 
 from .credentials import LibrdkafkaLogin
 from .failures import explained, failure_of

@@ -18,7 +18,7 @@ checks.py        finds what would keep a sink from working, for `raftlog jobs ch
 
 source/          the cursor
 appends/         the row builder that adds a row to Delta or Iceberg for each record
-changes/         the row builder for upserts and for PostgreSQL
+upserts/         the row builder for upserts and for PostgreSQL
 stores/          Delta and Iceberg, and the base class of all stores
 postgres/        PostgreSQL
 bad_records/     the table of bad records

@@ -17,12 +17,12 @@ from raftlog.tables.changes.parsing import warn_of_deleted_start
 from raftlog.tables.scan import Offsets
 
 from .bad_records.errors_table import retire_bad_records
-from .changes.following import Copy
 from .output import Output
 from .source.cursor import Losses
 from .stores.store import State
 from .taking_back import first_replaced, save_rows, take_back
 from .turns import Turn
+from .upserts.following import Copy
 
 
 class LossGuard:

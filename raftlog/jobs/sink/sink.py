@@ -32,10 +32,6 @@ from raftlog.tables.versions import VersionsWarning
 
 from .appends.builder import AppendBuilder
 from .bad_records.errors_table import move_bad_records
-from .changes.builder import ChangeBuilder
-from .changes.following import Copy
-from .changes.lake_table import LakeTable
-from .changes.rebuilding import NewerRecord
 from .losses import LossGuard
 from .open_records import OpenRecords
 from .options import Committed, Options
@@ -45,6 +41,10 @@ from .source.moves import not_moved
 from .stores.refusals import refuse_other_mode, refuse_other_partitions
 from .stores.store import Overtaken, RowsRefused, Store
 from .turns import Turn, TurnOver
+from .upserts.builder import ChangeBuilder
+from .upserts.following import Copy
+from .upserts.lake_table import LakeTable
+from .upserts.rebuilding import NewerRecord
 
 PAUSE_S: Final = 1.0  # The pause before the sink looks for new records.
 # A table keeps the column of a field that was dropped long ago. That must not open a new gap.

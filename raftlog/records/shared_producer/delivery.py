@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.file_producer.partitioners import chosen_partition
-from raftlog.records.file_producer.topics import Topic
+from raftlog.records.librdkafka_producer.partitioners import chosen_partition
+from raftlog.records.librdkafka_producer.topics import Topic
 from raftlog.records.text.record_types import ANY_PARTITION, Record
 
 from .waiting import Waiter

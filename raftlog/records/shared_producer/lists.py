@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.client.errors import ClientError, Refused
 from raftlog.client.program_warnings import warn_program
-from raftlog.records.file_producer import expiry
-from raftlog.records.file_producer.sender import counts_text, note_end, outcome_text
-from raftlog.records.file_producer.topics import Topic
 from raftlog.records.kept_schemas import KeptSchemas
+from raftlog.records.librdkafka_producer import expiry
+from raftlog.records.librdkafka_producer.sender import counts_text, note_end, outcome_text
+from raftlog.records.librdkafka_producer.topics import Topic
 from raftlog.records.record import Record as GivenRecord
 from raftlog.records.text.record_types import Record
 from raftlog.system.clocks import monotonic_s, wall_ms

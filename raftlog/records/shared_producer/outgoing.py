@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument, Refused
-from raftlog.records.file_producer.topics import Topic
+from raftlog.records.librdkafka_producer.topics import Topic
 from raftlog.records.record import JobRecord, Record, is_structured
 from raftlog.records.text import record_types
 

@@ -27,9 +27,9 @@ from raftlog.client.errors import ClientError, Refused, Transient, Unreachable
 from raftlog.client.topic_changes import TopicChanges
 from raftlog.extras import needed_for
 from raftlog.records.delivery_problems import error_of_kind, why_refused
-from raftlog.records.file_producer.ignored_properties import warn_for_producer
-from raftlog.records.file_producer.sender import DIAGNOSIS_S_MAX
-from raftlog.records.file_producer.topics import Topic, Topics
+from raftlog.records.librdkafka_producer.ignored_properties import warn_for_producer
+from raftlog.records.librdkafka_producer.sender import DIAGNOSIS_S_MAX
+from raftlog.records.librdkafka_producer.topics import Topic, Topics
 from raftlog.records.producing import ProduceOptions
 from raftlog.records.text.record_types import Record
 from raftlog.system.clocks import monotonic_s, wall_ms

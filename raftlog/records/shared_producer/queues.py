@@ -23,8 +23,8 @@ from raftlog.client.session import RETRY_PAUSE_S
 from raftlog.codes import Code
 from raftlog.grouping import grouped
 from raftlog.protocol.batches import EPOCH_MAX, SEQUENCE_END
-from raftlog.records.file_producer.producers import RECORD_BYTES_MAX
-from raftlog.records.file_producer.topics import Topic
+from raftlog.records.librdkafka_producer.producers import RECORD_BYTES_MAX
+from raftlog.records.librdkafka_producer.topics import Topic
 
 from .delivery import BATCH_HEADER_BYTES, NO_SUCH_PARTITION, Delivery, Format, Piece
 

@@ -13,7 +13,7 @@ from raftlog.client.deadlines import until
 from raftlog.client.errors import ClientError
 from raftlog.client.session import RETRY_PAUSE_S
 from raftlog.client.topic_changes import REFRESH_S
-from raftlog.records.file_producer.topics import Topic, Topics
+from raftlog.records.librdkafka_producer.topics import Topic, Topics
 from raftlog.system.clocks import monotonic_s
 
 from .waiting import Blocking

@@ -22,8 +22,8 @@ from raftlog.backoff import Backoff
 from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.client.known_brokers import Address
 from raftlog.client.session import RETRY_PAUSE_S, Session
-from raftlog.records.file_producer.producers import BATCH_BYTES_DEFAULT, LINGER_MS
-from raftlog.records.file_producer.topics import TOPICS_MAX, UNUSED_S_MAX, Topic, Topics
+from raftlog.records.librdkafka_producer.producers import BATCH_BYTES_DEFAULT, LINGER_MS
+from raftlog.records.librdkafka_producer.topics import TOPICS_MAX, UNUSED_S_MAX, Topic, Topics
 from raftlog.system.clocks import monotonic_s
 
 from .delivery import Delivery

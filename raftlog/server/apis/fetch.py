@@ -21,7 +21,7 @@ from raftlog.broker.replication.partitions.reads import (
     SessionRequest,
     SessionResponse,
 )
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.environment import Records
 from raftlog.errors import (

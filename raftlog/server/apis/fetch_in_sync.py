@@ -21,7 +21,7 @@ from raftlog.broker.replication.partitions.reads import (
     FetchTarget,
     SessionResponse,
 )
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.replication.fetch_sessions import INITIAL_EPOCH
 from raftlog.network.connection import JOIN_BYTES_MAX, RequestContext, Response, Slot
 from raftlog.protocol.fetch import FetchRequest

@@ -21,7 +21,7 @@ from raftlog.broker.replication.partitions.reads import (
     Isolation,
     SessionResponse,
 )
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION
 from raftlog.environment import FileRange
 from raftlog.network.connection import RequestContext, Response

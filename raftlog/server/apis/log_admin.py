@@ -17,7 +17,7 @@ import os
 from collections.abc import Awaitable, Collection, Mapping, Sequence
 from typing import Any, Final, Protocol
 
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.environment import Files, Space
 from raftlog.errors import ApiError, ErrorCode, KafkaStorageError, StorageError
 from raftlog.ids import Offset, TopicName, TopicPartition

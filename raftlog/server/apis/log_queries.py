@@ -17,7 +17,7 @@ from raftlog.broker.replication.partitions.reads import (
     Isolation,
     TimestampedOffset,
 )
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.controller.topics import check_topic_name
 from raftlog.errors import ApiError, ErrorCode, InvalidRequest, UnsupportedVersion
 from raftlog.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, TopicPartition

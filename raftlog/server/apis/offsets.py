@@ -24,7 +24,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.coordinators.groups import GroupCoordinators
 from raftlog.broker.coordinators.log import ClientTransaction, client_error
 from raftlog.broker.coordinators.partition import Decide
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.transactions.verification import TransactionVerifier
 from raftlog.core.coordinators.groups.consumer.records import NO_EPOCH
 from raftlog.core.coordinators.groups.offsets import (

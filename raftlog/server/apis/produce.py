@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.replication.batch_validator import Validation
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.transactions.verification import TransactionVerifier
 from raftlog.core.coordinators.transactions.transaction import Producer
 from raftlog.core.log.transactions import Verification

@@ -26,7 +26,7 @@ from typing import Final, TypeAlias
 
 from raftlog.broker.replication.joint_appends import GATHERED_BYTES_MAX, JointAppends
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.environment import Clock
 from raftlog.ids import INTERNAL_TOPICS, MIRROR_TRANSACTIONAL_ID, NO_TIMESTAMP, Offset, TopicName
 from raftlog.network.connection import RequestContext, ServerConnection, Slot

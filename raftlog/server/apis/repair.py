@@ -10,8 +10,8 @@ import msgspec
 from raftlog.broker.repair import own_copy
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.broker.repair.service import ALL_OFFSETS, RepairService
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.replication.replica_reads import ReplicaRead
-from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.controller.hand_over import decide_hand_over
 from raftlog.errors import ErrorCode, InvalidRequest, KafkaStorageError
 from raftlog.network.connection import RequestContext

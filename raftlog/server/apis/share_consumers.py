@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.sharing.share_fetch import Delivered, ShareFetch
 from raftlog.broker.sharing.share_groups import ShareGroups
 from raftlog.config.node import Settings

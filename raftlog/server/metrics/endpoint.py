@@ -16,7 +16,7 @@ from raftlog.config.node import Settings
 from raftlog.environment import Environment
 from raftlog.server.metrics.families import Node, families
 from raftlog.server.metrics.scrapes import ScrapeListener
-from raftlog.slices import Slices
+from raftlog.slices import SliceScheduler
 
 SCRAPES_WAITING_MAX: Final = 8  # Requests that wait for their answer. Further ones are refused.
 
@@ -31,7 +31,7 @@ class MetricsServer:
             settings, environment.network, self._answer, slots=environment.connection_slots
         )
         self._registry: Any = None
-        self._slices = Slices(environment.clock)
+        self._slices = SliceScheduler(environment.clock)
         self._families: list[Any] = []
         self._render_lock = asyncio.Lock()
         self._scrapes_waiting = 0

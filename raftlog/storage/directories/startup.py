@@ -99,6 +99,15 @@ class _StoredOffsets:
     first_offsets: dict[TopicPartition, Offset]  # Where the first segment of each log begins.
     are_starts_intact: bool  # The file of the log starts is not damaged.
 
+    def first_offset_of(self, name: TopicPartition, *, is_start_rejected: bool) -> Offset | None:
+        """Return where the first segment of a log must begin, or None if that is not known."""
+        if name not in self.recovery_points:
+            return None
+        if name in self.first_offsets:
+            return self.first_offsets[name]
+        # The checkpoint has no entry for a log that has never rolled.
+        return 0 if self.are_starts_intact and not is_start_rejected else None
+
 
 async def replay_journal(
     directory: DirectoryCheckpoints, files: Files, others: Iterable[str]
@@ -293,11 +302,10 @@ class Startup:
         had_start = name in stored.log_starts
         identity = self._identify(name, stored, was_replaced=name in removed)
         is_start_rejected = had_start and name not in stored.log_starts
-        first_offset = stored.first_offsets.get(name)
-        if is_taken_over or name not in stored.recovery_points:
-            first_offset = None  # Kafka does not store a start at which a segment begins.
-        elif first_offset is None and stored.are_starts_intact and not is_start_rejected:
-            first_offset = 0  # The checkpoint has no entry for a log that has never rolled.
+        # Kafka does not store the offset at which the first segment begins.
+        first_offset = None
+        if not is_taken_over:
+            first_offset = stored.first_offset_of(name, is_start_rejected=is_start_rejected)
         bounds = RecoveryBounds(
             clean_shutdown=clean,
             is_taken_over=is_taken_over,

@@ -13,7 +13,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 
 from raftlog.client.session import Session
 from raftlog.jobs.capture import writer
-from raftlog.records.file_producer.partitioners import java_partition
+from raftlog.records.librdkafka_producer.partitioners import java_partition
 from raftlog.registry.embedded import start_registry
 from tests.in_process import run_here
 

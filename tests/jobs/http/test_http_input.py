@@ -36,8 +36,8 @@ from raftlog.local.ports import free_ports
 from raftlog.local.security.authority import Authority
 from raftlog.pipeline.problems import Cause
 from raftlog.pipeline.status import is_running, read_status
-from raftlog.records.file_producer.partitioners import java_partition, librdkafka_partition
-from raftlog.records.file_producer.topics import Topics
+from raftlog.records.librdkafka_producer.partitioners import java_partition, librdkafka_partition
+from raftlog.records.librdkafka_producer.topics import Topics
 from raftlog.registry import records
 from raftlog.system.loops import new_fast_loop, new_loop
 from raftlog.testing import Cluster

@@ -20,7 +20,7 @@ from raftlog.jobs.query.options import Options
 from raftlog.jobs.query.query import Query
 from raftlog.jobs.runtime.work import PossibleLoss, Stopped, WorkReport
 from raftlog.records.captured.values import PLACEHOLDER
-from raftlog.records.file_producer.partitioners import SPLIT_KEY_ADVICE
+from raftlog.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
 from tests.in_process import run_here
 from tests.jobs.query.runs import BY_PAGE, Pipeline, at
 from tests.waiting import eventually

@@ -19,11 +19,11 @@ from pyiceberg.table import StaticTable
 from raftlog import Admin, Record
 from raftlog.jobs.runtime.health import STUCK_AFTER_S, Health
 from raftlog.jobs.runtime.work import WorkReport
-from raftlog.jobs.sink.changes import lake_stage, lake_table
-from raftlog.jobs.sink.changes.builder import ChangeBuilder
 from raftlog.jobs.sink.options import Options
 from raftlog.jobs.sink.sink import Sink
 from raftlog.jobs.sink.stores import delta
+from raftlog.jobs.sink.upserts import lake_stage, lake_table
+from raftlog.jobs.sink.upserts.builder import ChangeBuilder
 from raftlog.tables.client import TableClient
 from raftlog.testing import Cluster
 from tests.jobs.sink.sink_runs import follow, numbered

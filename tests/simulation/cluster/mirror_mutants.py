@@ -10,7 +10,7 @@ from unittest import mock
 
 from raftlog.broker.replication.partitions import partition
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.log.intake import Intake
 from raftlog.protocol.batches import iterate_headers
 from tests.simulation.cluster import mirror_runs

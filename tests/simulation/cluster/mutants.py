@@ -22,7 +22,7 @@ from raftlog.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.broker.replication.follower.leader_fetcher import LeaderFetcher
 from raftlog.broker.replication.leader.in_sync_fetches import InSyncFetches
 from raftlog.broker.replication.partitions.partition import Change, Partition
-from raftlog.broker.replication.replicas import ReplicaManager
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.replication.roles import ReplicaRoles
 from raftlog.controller.controller import Controller
 from raftlog.core.controller import brokers, elections, partitions, producers

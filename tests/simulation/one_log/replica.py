@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from raftlog.broker.repair.scrubber import Selection
 from raftlog.broker.repair.service import RepairService
+from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.replication.replica_reads import ReplicaRead
-from raftlog.broker.replication.replicas import ReplicaManager
 from raftlog.core.metadata.features import LOG_REPORTS_FEATURE, REPAIR_FEATURE
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.core.metadata.records import RecordFeature, RegisterBrokerRecord

@@ -18,7 +18,7 @@ from raftlog.tables.changes.layout import UNAVAILABLE, Column
 from raftlog.tables.columns import PARTITION
 from raftlog.text.pasting import to_paste
 
-from ..changes.migrations import Migration
+from ..upserts.migrations import Migration
 from .constraints import has_cascades
 from .locks import TableLock
 from .store import NAMING, PostgresStore, quote

@@ -17,8 +17,8 @@ from raftlog.text.display import counted
 
 from ..bad_records.repair import Repair
 from ..bad_records.replaced_records import RecordId
-from ..changes.following import Copy
 from ..output import Output
+from ..upserts.following import Copy
 from .table import PostgresTable
 
 RETRY_PAUSE_MS_FIRST: Final = 1000

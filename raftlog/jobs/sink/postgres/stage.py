@@ -16,9 +16,9 @@ from raftlog.tables.changes.layout import ChangeLayout
 from raftlog.tables.columns import KEY, PARTITION
 
 from ..bad_records.replaced_records import RecordId
-from ..changes.following import without_snapshot
-from ..changes.migrations import Migration
 from ..stores.store import State
+from ..upserts.following import without_snapshot
+from ..upserts.migrations import Migration
 from .columns import Columns, ensure_index
 from .constraints import advice_for_references, refuse_foreign_keys
 from .rows import wanted_columns

@@ -25,10 +25,10 @@ from raftlog.tables.changes.change import NO_HORIZON, Change, Refusal, RowId
 from raftlog.tables.changes.layout import UNAVAILABLE
 from raftlog.tables.columns import KEY, PARTITION
 
-from ..changes.builder import size_as_changes
-from ..changes.migrations import Migration
-from ..changes.table import ChangeTable
 from ..stores.store import Overtaken, RowsRefused
+from ..upserts.builder import size_as_changes
+from ..upserts.migrations import Migration
+from ..upserts.table import ChangeTable
 from .columns import Columns, ensure_index, ensure_unavailable_index
 from .constraints import (
     advice_for_emptying,

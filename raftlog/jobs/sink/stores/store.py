@@ -176,7 +176,7 @@ class Store(ABC):
         self.moved: Moved | None = None  # Set if the last commit was for one of them.
         # True if the state was found in the table's history, which expires.
         self.needs_commit = False
-        self.erasure_period_ms: int | None = None  # See changes/erasure.py.
+        self.erasure_period_ms: int | None = None  # See upserts/erasure.py.
         self.problem: Problem | None = None  # What is wrong although the commits succeed.
         self._files_due_s = 0.0
         self._commits = 0

@@ -23,10 +23,10 @@ from raftlog import Admin, Record
 from raftlog.jobs.runtime import retries
 from raftlog.jobs.runtime.work import Stopped
 from raftlog.jobs.sink.bad_records.repair import Repair
-from raftlog.jobs.sink.changes.builder import ChangeBuilder
 from raftlog.jobs.sink.output import Output
 from raftlog.jobs.sink.sink import Sink
 from raftlog.jobs.sink.source import cursor
+from raftlog.jobs.sink.upserts.builder import ChangeBuilder
 from raftlog.pipeline.gaps import read_gaps
 from raftlog.tables.client import TableClient
 from raftlog.testing import Cluster
@@ -745,7 +745,7 @@ def test_a_first_copy_moves_on_when_retention_overtakes_it(
         table.admin.delete_records({(table.topic, 0): 3})
         output.cursor.events.gap("deleted")  # As a further fetch would.
 
-    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.upserts.builder.CHUNK_BYTES_MAX", 1)
     monkeypatch.setattr(Output, "commit_if_full", overtake)
     notes = run_here("sink", table.topic, "--postgres", table.place.url, "--until-end", *mode)[1]
     assert "offsets 1 to 2 were deleted" in notes

@@ -10,7 +10,7 @@ import pytest
 
 from raftlog import Admin
 from raftlog.jobs.sink import output
-from raftlog.jobs.sink.changes import builder
+from raftlog.jobs.sink.upserts import builder
 from raftlog.tables.changes.keyless import digest_of, row_key
 from tests.jobs.verify.test_verify import FORMATS, Copies
 from tests.jobs.verify.test_verify import copies as copies

@@ -19,11 +19,11 @@ from raftlog import Admin, Record
 from raftlog.jobs.runtime.job_file import read_jobs
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.jobs.sink import destinations
-from raftlog.jobs.sink.changes import following
-from raftlog.jobs.sink.changes.rebuilding import Rebuild
 from raftlog.jobs.sink.destinations import matching, table_name
 from raftlog.jobs.sink.patterns import topic_ends
 from raftlog.jobs.sink.postgres import locks as postgres_locks
+from raftlog.jobs.sink.upserts import following
+from raftlog.jobs.sink.upserts.rebuilding import Rebuild
 from raftlog.pipeline.kinds import KINDS
 from raftlog.testing import Cluster
 from tests.in_process import run_here

@@ -51,7 +51,7 @@ def test_the_newest_row_of_each_key_stays(
 def test_large_headers_fill_the_buffer(
     target: Target, fast_commits: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.upserts.builder.CHUNK_BYTES_MAX", 1)
     monkeypatch.setattr(postgres_table, "BACKLOG_RECORDS_MIN", 1)
     monkeypatch.setattr("raftlog.jobs.sink.output.BUFFER_BYTES", 10_000)
     record = change("c", 1, n=1, big="a")
@@ -112,7 +112,7 @@ def test_a_record_that_fails_only_on_the_way_back_is_a_bad_record(
         read(parser, found, data, header)
 
     monkeypatch.setattr(ChangeParser, "_read_json", overflowing)
-    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.upserts.builder.CHUNK_BYTES_MAX", 1)
     monkeypatch.setattr(postgres_table, "BACKLOG_RECORDS_MIN", 1)
     target.admin.produce(target.topic, [change("c", 1, n=1, big="a")])
     target.admin.produce(target.topic, [change("c", 2, n=1, big="deep")])
@@ -182,7 +182,7 @@ def test_the_fast_path_gives_the_same_table(
             records.insert(1, odd_record(chance, chance.randrange(30)))
         target.admin.produce(target.topic, records)
     # Each chunk has one batch, and each commit has a few chunks.
-    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.upserts.builder.CHUNK_BYTES_MAX", 1)
     monkeypatch.setattr("raftlog.jobs.sink.output.BATCHES_MAX", 3)
 
     target.sink(options=f"{options} --table expected")

@@ -18,9 +18,9 @@ from raftlog import Record
 from raftlog.jobs.mirror import promotion
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.jobs.sink import progress
-from raftlog.jobs.sink.changes.following import Copy
-from raftlog.jobs.sink.changes.lake_stage import LakeStage
 from raftlog.jobs.sink.postgres.stage import PostgresStage
+from raftlog.jobs.sink.upserts.following import Copy
+from raftlog.jobs.sink.upserts.lake_stage import LakeStage
 from raftlog.records.captured.definitions import (
     SNAPSHOT_HEADER,
     ColumnDefinition,
@@ -176,7 +176,7 @@ def test_a_migration_after_the_snapshot_keeps_the_old_copy(source: Source) -> No
 def test_changes_between_the_rows_of_a_snapshot(
     source: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftlog.jobs.sink.changes.builder.CHUNK_BYTES_MAX", 1)
+    monkeypatch.setattr("raftlog.jobs.sink.upserts.builder.CHUNK_BYTES_MAX", 1)
     columns = COLUMNS | {"n": "numeric"}
     source.begin()
     for op, key, n, big in [

@@ -33,8 +33,8 @@ from raftlog.records.delivery_problems import (
     why_no_answer,
     why_refused,
 )
-from raftlog.records.file_producer.expiry import ExpiryWatch, expiry_configs
-from raftlog.records.file_producer.producers import offset_of
+from raftlog.records.librdkafka_producer.expiry import ExpiryWatch, expiry_configs
+from raftlog.records.librdkafka_producer.producers import offset_of
 from raftlog.records.text.record_types import ANY_PARTITION, NOW, Record
 from raftlog.records.text.rejects import Rejects
 from raftlog.system.clocks import monotonic_s
@@ -42,7 +42,7 @@ from raftlog.system.clocks import monotonic_s
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError, Message
 
-    from raftlog.records.file_producer.connection_watch import WatchedProducer
+    from raftlog.records.librdkafka_producer.connection_watch import WatchedProducer
 
 # Records between two polls for delivery reports. Polling for each record would be slow.
 POLL_EVERY: Final = 200

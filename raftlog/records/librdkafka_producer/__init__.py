@@ -1,7 +1,7 @@
 """Sends records to a topic with librdkafka. Start in sender.py.
 
-Despite the name, it also sends generators, long lists and transactions. The jobs and
-shared_producer/ use its helpers, too.
+It takes files, generators, long lists and transactions. The jobs and shared_producer/ use its
+helpers, too.
 
 sender.py              sends records and counts the results, also in transactions
 file_check.py          reads a whole file before its first record is sent

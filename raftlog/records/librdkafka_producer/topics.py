@@ -21,8 +21,8 @@ from raftlog.client.wire import WireClient
 from raftlog.codes import Code
 from raftlog.ids import NO_UUID
 from raftlog.records.delivery_problems import SIZE_MAX
-from raftlog.records.file_producer.file_check import Limits, is_larger, limits_in
-from raftlog.records.file_producer.producers import fitted_batch_bytes
+from raftlog.records.librdkafka_producer.file_check import Limits, is_larger, limits_in
+from raftlog.records.librdkafka_producer.producers import fitted_batch_bytes
 from raftlog.records.text.record_types import Record
 from raftlog.system.clocks import monotonic_s
 
