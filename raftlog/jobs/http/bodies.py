@@ -79,7 +79,7 @@ class Splitter:
             return None
         if cloud_events.VERSION_HEADER in headers:
             return None
-        values = common_json_values(body)
+        values = common_json_values(body, is_strict=self._has_only_objects)
         if not (values and body.isascii()):  # Other text needs the check for valid UTF-8.
             return None
         if self._has_only_objects and not are_plain_objects(body, values):

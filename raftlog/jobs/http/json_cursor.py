@@ -11,7 +11,7 @@ import math
 import re
 from collections.abc import Iterator
 from itertools import count
-from typing import Final
+from typing import Final, NoReturn
 
 from .refusals import LargeRecord, bad_body, too_large
 from .request import Steps
@@ -19,14 +19,32 @@ from .request import Steps
 DEPTH_MAX: Final = 100
 WINDOW_BYTES: Final = 16 * 1024
 BLANKS_MAX: Final = 2**20
+INTEGER_BYTES_MAX: Final = 4300  # Python refuses to convert longer integers.
 VALUE_WORK: Final = 50  # Visiting a value takes as long as parsing this many bytes.
 BLANKS: Final = re.compile(rb"[ \t\r\n]*")
 CHARACTERS: Final = re.compile(rb'(?:[^"\\\x00-\x1f]+|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*')
 # Long arrays of numbers are common, and visiting each number takes 3 µs.
 NUMBERS: Final = re.compile(rb"(?:[ \t\r\n]*-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?,)*")
 CLOSING: Final = {b"[": b"]", b"{": b"}"}
-# It accepts NaN and Infinity, as raftlog's readers do. `len` avoids converting long numbers.
+# It accepts NaN and Infinity, which many programs write. `len` avoids converting long numbers.
 PARSER: Final = json.JSONDecoder(parse_int=len, parse_float=len)
+
+
+def _refuse_constant(_text: str) -> NoReturn:
+    raise bad_body("the body has NaN or Infinity, which JSON does not allow; send null or a string")
+
+
+def _check_integer(text: str) -> None:
+    if len(text) > INTEGER_BYTES_MAX:
+        raise bad_body(
+            f"an integer has more than {INTEGER_BYTES_MAX:,} characters; send it as a string"
+        )
+
+
+# It refuses the numbers that would make a record a bad one for a query.
+STRICT_PARSER: Final = json.JSONDecoder(
+    parse_int=_check_integer, parse_float=len, parse_constant=_refuse_constant
+)
 
 
 class NotJson(ValueError):
@@ -41,8 +59,11 @@ class NotJson(ValueError):
 class JsonCursor:
     """A position in a text. Methods raise NotJson, and Refusal at a limit. UTF-8 is not checked."""
 
-    def __init__(self, text: bytes, record_bytes_max: float = math.inf) -> None:
+    def __init__(
+        self, text: bytes, record_bytes_max: float = math.inf, *, is_strict: bool = False
+    ) -> None:
         self.position = 0
+        self._parser = STRICT_PARSER if is_strict else PARSER
         self._record_bytes_max = record_bytes_max
         self._record_count = 0
         self._record_end_max = math.inf
@@ -142,7 +163,7 @@ class JsonCursor:
             self._window_start = self.position
             start = 0
         try:
-            _, end = PARSER.raw_decode(self._window, start)
+            _, end = self._parser.raw_decode(self._window, start)
         except (ValueError, RecursionError):
             self._work += len(self._window) - start
             return False

@@ -70,7 +70,7 @@ def check_objects(values: Iterable[bytes | None]) -> Steps[None]:
 
 def _split(request: Request, text: bytes, record_bytes_max: float) -> Steps[list[bytes]]:
     try:
-        values = yield from json_values(text, record_bytes_max)
+        values = yield from json_values(text, record_bytes_max, is_strict=True)
     except NotJson as error:
         is_series = request.says_lines or are_objects_in_a_row(text, error)
         if is_series or (yield from are_json_lines(text)):
@@ -85,7 +85,7 @@ def _split(request: Request, text: bytes, record_bytes_max: float) -> Steps[list
 
 
 def _is_object(value: bytes) -> Steps[bool]:
-    cursor = JsonCursor(value)
+    cursor = JsonCursor(value, is_strict=True)
     if cursor.peek() != b"{":
         return False
     try:

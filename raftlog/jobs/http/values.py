@@ -12,7 +12,15 @@ import msgspec
 from raftlog.records.text.lines import MISSING, field_of
 from raftlog.text import exact_json
 
-from .json_cursor import CLOSING, DEPTH_MAX, VALUE_WORK, WINDOW_BYTES, JsonCursor, NotJson
+from .json_cursor import (
+    CLOSING,
+    DEPTH_MAX,
+    INTEGER_BYTES_MAX,
+    VALUE_WORK,
+    WINDOW_BYTES,
+    JsonCursor,
+    NotJson,
+)
 from .refusals import LargeRecord, too_large
 from .request import STEP_BYTES, Steps
 
@@ -34,14 +42,16 @@ def check_sizes(values: Sequence[bytes], record_bytes_max: float) -> None:
         raise LargeRecord(is_large.index(True) + 1)
 
 
-def json_values(text: bytes, record_bytes_max: float) -> Steps[list[bytes]]:
+def json_values(
+    text: bytes, record_bytes_max: float, *, is_strict: bool = False
+) -> Steps[list[bytes]]:
     """Return the elements of a single array, or else the documents.
 
-    Raises NotJson, LargeRecord, Refusal.
+    `is_strict` refuses NaN, Infinity and very long integers. Raises NotJson, LargeRecord, Refusal.
     """
-    if common := common_json_values(text):
+    if common := common_json_values(text, is_strict=is_strict):
         return common
-    cursor = JsonCursor(text, record_bytes_max)
+    cursor = JsonCursor(text, record_bytes_max, is_strict=is_strict)
     first = cursor.peek()
     start = cursor.position
     values: list[bytes] = []
@@ -79,8 +89,8 @@ def _elements(cursor: JsonCursor) -> Steps[list[bytes]]:
     return values
 
 
-def common_json_values(text: bytes) -> list[bytes] | None:
-    """Split small, flat and strict JSON five times as fast as the cursor, or return None."""
+def common_json_values(text: bytes, *, is_strict: bool) -> list[bytes] | None:
+    """Split small, flat and valid JSON five times as fast as the cursor, or return None."""
     if len(text) > SMALL_BYTES:
         return None
     try:
@@ -98,6 +108,8 @@ def common_json_values(text: bytes) -> list[bytes] | None:
     for value in values:
         if len(value) >= deep_bytes_min and value.count(b"[") + value.count(b"{") >= DEPTH_MAX:
             return None
+    if is_strict and max(map(len, values), default=0) > INTEGER_BYTES_MAX:
+        return None  # Only the cursor can measure an integer.
     return values
 
 

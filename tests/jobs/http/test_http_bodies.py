@@ -27,6 +27,7 @@ from raftlog.records.due_times import NOT_BEFORE
 from raftlog.records.text.lines import Record
 from raftlog.records.waiting_jobs import WAITING_HEADER
 from raftlog.slices import at_once
+from raftlog.text import exact_json
 from tests.seeds import seeds
 
 JSON = "application/json"
@@ -452,6 +453,36 @@ def test_half_a_character_is_refused_with_the_option(query: bytes) -> None:
         assert "surrogate" in refusal(body, request_of(JSON, query), has_only_objects=True)
     for text in ("🍵🍵", "\\ud83c", "\ud7ff"):
         assert objects(json.dumps({"a": text}).encode(), JSON, query) == [{"a": text}]
+
+
+@pytest.mark.parametrize("padding", [0, 40_000])
+@pytest.mark.parametrize(
+    "number", [b"NaN", b"Infinity", b"-Infinity", b"9" * 4301, b"-" + b"9" * 20_000], ids=len
+)
+def test_a_number_that_queries_can_not_read_is_refused_with_the_option(
+    number: bytes, padding: int
+) -> None:
+    layout = b'{"pad":"%b","page":[1,%%b,2]}' % (b"x" * padding)
+    body = layout % number
+    for content, request in (
+        (body, request_of(JSON)),
+        (b"[{},%b]" % body, request_of(FORM)),
+        (body, request_of(JSON, b"split=none")),
+        (b"{}\n" + body, request_of(JSON, b"split=lines")),
+        (b'{"records":[{"value":%b}]}' % body, request_of(JSON_TYPE)),
+        (envelope({"value": base64.b64encode(body).decode()}), request_of(BINARY_TYPE)),
+    ):
+        assert refusal(content, request, has_only_objects=True).startswith("400")
+    advised = layout % (b'"%b"' % number)
+    assert "a string" in refusal(body, request_of(JSON), has_only_objects=True)
+    assert objects(advised, JSON) == [json.loads(advised)]
+
+
+def test_queries_can_read_the_numbers_that_the_option_accepts() -> None:
+    for number in (b"9" * 4300, b"-" + b"9" * 4299, b"0." + b"9" * 5000, b"1e999"):
+        body = b'{"page": %b}' % number
+        (record,) = records(body, request_of(JSON), has_only_objects=True)
+        assert exact_json.dumps(exact_json.loads(record.value)) == body
 
 
 def test_refusals_of_the_option_name_the_place() -> None:
