@@ -16,13 +16,18 @@ LINES_MAX: Final = 100  # The lines that decide, apart from blank ones.
 BLANK_LINES_MAX: Final = 5000
 CUT_START: Final = re.compile(rb'\{|\[([\[{"]|-?[0-9.]+,)')
 LONG_LINE_START: Final = re.compile(rb'\{\s*"|\[\s*[\[{"]')
+JOINED_OBJECTS: Final = re.compile(rb'\}(?=\{[ \t]*")')
+# The rest of an indented object, and the first field of the next one. `jq` prints this layout.
+CUT_INDENTED_START: Final = re.compile(rb'(.*+\n([ \t].*+\n)*+)?\}\r?\n\{\r?\n[ \t]+".*?":')
 
 
 def are_json_lines(text: bytes) -> Steps[bool]:
     """True if a text begins with a line that is an object, or begins or ends as JSON lines."""
     start = text[:STEP_BYTES].strip()
-    if b"\n" not in start and b'}{"' in start:  # `curl -d` removes the ends of lines.
-        text = start.replace(b'}{"', b'}\n{"')
+    if CUT_INDENTED_START.match(start):
+        return True
+    if b"\n" not in start and JOINED_OBJECTS.search(start):  # `curl -d` removes the ends of lines.
+        text = JOINED_OBJECTS.sub(b"}\n", start)
     if (yield from _are_mostly_json(io.BytesIO(text), is_start=True)):
         return True
     # A log may begin with a banner or a stack trace.

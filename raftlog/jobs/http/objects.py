@@ -41,7 +41,9 @@ def objects_in(
             "as `curl -d NAME=VALUE` and `new URLSearchParams(formData)` do",
         )
     wants_lines = request.query.get("split") == "lines"
-    if forms.is_form(request, body) and not wants_lines:
+    may_be_form = forms.is_form(request, body) and not wants_lines
+    # A first line that is cut within a URL begins like a form.
+    if may_be_form and not (yield from are_json_lines(body)):
         return [(yield from forms.as_object(request, body, reserve, record_bytes_max))]
     text = yield from in_utf_8(request, body, reserve)
     if is_single:

@@ -98,6 +98,8 @@ def test_json_is_split_under_any_label(body: bytes, expected: list[bytes]) -> No
         b'The answer was:\n{"private":1}',
         pytest.param(b"INFO private\n" * 200 + b'{"a":1}\n' * 9, id="a log with some JSON"),
         b'INFO {"a":1}\nINFO {"private":1}\n',
+        b'INFO got\n{\n  "a": 1\n}\n{\n  "private": 1\n}\n',
+        b'if (a) {\n  b();\n}\n{\n  "private";\n}\n',
         b"[1]\nprivate\n",
         b"{'a': 1}\n{'private': 1}\n",
         b"{private:1}",
@@ -159,6 +161,20 @@ def test_json_lines_with_a_broken_line_are_refused(broken: str, number: int) -> 
 )
 def test_other_shapes_of_broken_lines(body: bytes, problem: str) -> None:
     assert problem in refusal(body, request_of())
+
+
+@pytest.mark.parametrize("end", [b"\n", b"\r\n", b""], ids=["LF", "CRLF", "curl -d"])
+@pytest.mark.parametrize("indent", [None, 2])
+@pytest.mark.parametrize("has_only_objects", [False, True])
+def test_objects_are_refused_wherever_the_first_or_last_is_cut(
+    end: bytes, indent: int | None, has_only_objects: bool
+) -> None:
+    text = json.dumps({"page": "/tea?a=1", "user": {"ids": [1]}}, indent=indent).encode()
+    for cut in range(1, len(text)):
+        for parts in ((text[cut:], text, text), (text, text, text[:cut])):
+            body = b"\n".join(parts).replace(b"\n", end)
+            problem = refusal(body, request_of(), has_only_objects=has_only_objects)
+            assert problem.startswith("400 line "), body
 
 
 @pytest.mark.parametrize("count", [9, 200])
