@@ -23,7 +23,7 @@ from raftlog.records.text.lines import Record
 
 from . import envelopes
 from .access import challenge_for
-from .bodies import Splitter
+from .body_records import Splitter
 from .in_flight import InFlight, Ticket, not_accepting, unacknowledged
 from .options import BODY_BYTES_MAX
 from .refusals import LargeRecord, Refusal, too_large

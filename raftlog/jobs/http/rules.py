@@ -11,7 +11,7 @@ from raftlog.registry.web import is_loopback
 from raftlog.text.decoding import NotText, read_text
 
 from .access import Access
-from .bodies import Splitter
+from .body_records import Splitter
 from .options import HttpOptions
 from .refusals import Refusal
 from .request import Request

@@ -9,7 +9,7 @@ import pytest
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.http.access import Access, challenge_for
-from raftlog.jobs.http.bodies import Splitter
+from raftlog.jobs.http.body_records import Splitter
 from raftlog.jobs.http.forms import FORM_TYPE
 from raftlog.jobs.http.refusals import Refusal
 from raftlog.jobs.http.request import Request, query_of

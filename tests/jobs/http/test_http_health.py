@@ -12,7 +12,7 @@ import pytest
 from raftlog.doctor.metrics import JobMetrics
 from raftlog.jobs.http.access import Access
 from raftlog.jobs.http.application import Application
-from raftlog.jobs.http.bodies import Splitter
+from raftlog.jobs.http.body_records import Splitter
 from raftlog.jobs.http.in_flight import unacknowledged
 from raftlog.jobs.http.refusals import FailedLogin, Refusal
 from raftlog.jobs.http.request import Request

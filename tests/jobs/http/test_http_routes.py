@@ -10,7 +10,7 @@ import pytest
 
 from raftlog.jobs.http.access import Access
 from raftlog.jobs.http.application import Application
-from raftlog.jobs.http.bodies import Splitter
+from raftlog.jobs.http.body_records import Splitter
 from raftlog.jobs.http.envelopes import JSON_TYPE
 from raftlog.jobs.http.rules import Rules
 from raftlog.jobs.http.signatures import Verifier

@@ -16,7 +16,7 @@ import pytest
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.http import forms, json_cursor, values
-from raftlog.jobs.http.bodies import Splitter
+from raftlog.jobs.http.body_records import Splitter
 from raftlog.jobs.http.envelopes import BINARY_TYPE, JSON_TYPE
 from raftlog.jobs.http.options import BODY_BYTES_MAX
 from raftlog.jobs.http.refusals import LargeRecord, Refusal
