@@ -41,7 +41,9 @@ def objects_in(
             "as `curl -d NAME=VALUE` and `new URLSearchParams(formData)` do",
         )
     wants_lines = request.query.get("split") == "lines"
-    if forms.is_form(request, body) and not wants_lines:
+    may_be_form = forms.is_form(request, body) and not wants_lines
+    # A first line that is cut within a URL begins like a form.
+    if may_be_form and not (yield from are_json_lines(body)):
         return [(yield from forms.as_object(request, body, reserve, record_bytes_max))]
     text = yield from in_utf_8(request, body, reserve)
     if is_single:
@@ -70,7 +72,7 @@ def check_objects(values: Iterable[bytes | None]) -> Steps[None]:
 
 def _split(request: Request, text: bytes, record_bytes_max: float) -> Steps[list[bytes]]:
     try:
-        values = yield from json_values(text, record_bytes_max)
+        values = yield from json_values(text, record_bytes_max, is_strict=True)
     except NotJson as error:
         is_series = request.says_lines or are_objects_in_a_row(text, error)
         if is_series or (yield from are_json_lines(text)):
@@ -85,7 +87,7 @@ def _split(request: Request, text: bytes, record_bytes_max: float) -> Steps[list
 
 
 def _is_object(value: bytes) -> Steps[bool]:
-    cursor = JsonCursor(value)
+    cursor = JsonCursor(value, is_strict=True)
     if cursor.peek() != b"{":
         return False
     try:

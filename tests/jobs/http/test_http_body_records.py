@@ -16,7 +16,7 @@ import pytest
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.http import forms, json_cursor, values
-from raftlog.jobs.http.bodies import Splitter
+from raftlog.jobs.http.body_records import Splitter
 from raftlog.jobs.http.envelopes import BINARY_TYPE, JSON_TYPE
 from raftlog.jobs.http.options import BODY_BYTES_MAX
 from raftlog.jobs.http.refusals import LargeRecord, Refusal
@@ -27,6 +27,7 @@ from raftlog.records.due_times import NOT_BEFORE
 from raftlog.records.text.record_types import Record
 from raftlog.records.waiting_jobs import WAITING_HEADER
 from raftlog.slices import at_once
+from raftlog.text import exact_json
 from tests.seeds import seeds
 
 JSON = "application/json"
@@ -97,6 +98,8 @@ def test_json_is_split_under_any_label(body: bytes, expected: list[bytes]) -> No
         b'The answer was:\n{"private":1}',
         pytest.param(b"INFO private\n" * 200 + b'{"a":1}\n' * 9, id="a log with some JSON"),
         b'INFO {"a":1}\nINFO {"private":1}\n',
+        b'INFO got\n{\n  "a": 1\n}\n{\n  "private": 1\n}\n',
+        b'if (a) {\n  b();\n}\n{\n  "private";\n}\n',
         b"[1]\nprivate\n",
         b"{'a': 1}\n{'private': 1}\n",
         b"{private:1}",
@@ -158,6 +161,20 @@ def test_json_lines_with_a_broken_line_are_refused(broken: str, number: int) -> 
 )
 def test_other_shapes_of_broken_lines(body: bytes, problem: str) -> None:
     assert problem in refusal(body, request_of())
+
+
+@pytest.mark.parametrize("end", [b"\n", b"\r\n", b""], ids=["LF", "CRLF", "curl -d"])
+@pytest.mark.parametrize("indent", [None, 2])
+@pytest.mark.parametrize("has_only_objects", [False, True])
+def test_objects_are_refused_wherever_the_first_or_last_is_cut(
+    end: bytes, indent: int | None, has_only_objects: bool
+) -> None:
+    text = json.dumps({"page": "/tea?a=1", "user": {"ids": [1]}}, indent=indent).encode()
+    for cut in range(1, len(text)):
+        for parts in ((text[cut:], text, text), (text, text, text[:cut])):
+            body = b"\n".join(parts).replace(b"\n", end)
+            problem = refusal(body, request_of(), has_only_objects=has_only_objects)
+            assert problem.startswith("400 line "), body
 
 
 @pytest.mark.parametrize("count", [9, 200])
@@ -452,6 +469,36 @@ def test_half_a_character_is_refused_with_the_option(query: bytes) -> None:
         assert "surrogate" in refusal(body, request_of(JSON, query), has_only_objects=True)
     for text in ("🍵🍵", "\\ud83c", "\ud7ff"):
         assert objects(json.dumps({"a": text}).encode(), JSON, query) == [{"a": text}]
+
+
+@pytest.mark.parametrize("padding", [0, 40_000])
+@pytest.mark.parametrize(
+    "number", [b"NaN", b"Infinity", b"-Infinity", b"9" * 4301, b"-" + b"9" * 20_000], ids=len
+)
+def test_a_number_that_queries_can_not_read_is_refused_with_the_option(
+    number: bytes, padding: int
+) -> None:
+    layout = b'{"pad":"%b","page":[1,%%b,2]}' % (b"x" * padding)
+    body = layout % number
+    for content, request in (
+        (body, request_of(JSON)),
+        (b"[{},%b]" % body, request_of(FORM)),
+        (body, request_of(JSON, b"split=none")),
+        (b"{}\n" + body, request_of(JSON, b"split=lines")),
+        (b'{"records":[{"value":%b}]}' % body, request_of(JSON_TYPE)),
+        (envelope({"value": base64.b64encode(body).decode()}), request_of(BINARY_TYPE)),
+    ):
+        assert refusal(content, request, has_only_objects=True).startswith("400")
+    advised = layout % (b'"%b"' % number)
+    assert "a string" in refusal(body, request_of(JSON), has_only_objects=True)
+    assert objects(advised, JSON) == [json.loads(advised)]
+
+
+def test_queries_can_read_the_numbers_that_the_option_accepts() -> None:
+    for number in (b"9" * 4300, b"-" + b"9" * 4299, b"0." + b"9" * 5000, b"1e999"):
+        body = b'{"page": %b}' % number
+        (record,) = records(body, request_of(JSON), has_only_objects=True)
+        assert exact_json.dumps(exact_json.loads(record.value)) == body
 
 
 def test_refusals_of_the_option_name_the_place() -> None:
