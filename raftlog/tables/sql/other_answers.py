@@ -29,7 +29,9 @@ def zone_warning(
         for each in definitions.values()
         if each.time_zone and not is_same_zone(each.time_zone, zone)
     ]
-    if not others or not depends_on_zone(nodes, _moment_columns(definitions)):
+    columns = [column for each in definitions.values() for column in each.columns]
+    dates = [column.name for column in columns if column.type == "date"]
+    if not others or not depends_on_zone(nodes, _moment_columns(definitions), dates):
         return None
     theirs = others[0].time_zone
     advice = "that zone has no name, so write `AT TIME ZONE` after each time"

@@ -162,6 +162,8 @@ class Tracer:
             self._conversions.compute(condition, scope)
         if node["aggregate_handling"] == "FORCE_AGGREGATES":
             selected[:] = map(self._as_aggregate, selected)
+        if len(node["group_sets"]) > 1:  # ROLLUP and CUBE add rows without keys.
+            scope = scope._replace(levels=(self._optional(available), *scope.levels[1:]))
         for modifier in node["modifiers"]:
             if "orders" in modifier:
                 orders = modifier["orders"]
@@ -341,7 +343,7 @@ class Tracer:
         return _kinds_of(keys[0]) != _kinds_of(keys[1]) or not are_json
 
     def _optional(self, columns: list[Column]) -> list[Column]:
-        """Return the columns of a table that an outer join may fill with nulls."""
+        """Return the columns of a table that an outer join or a total may fill with nulls."""
         return columns
 
     def _key(self, name: str, columns: list[Column], keys: list[Column]) -> str:

@@ -27,6 +27,7 @@ CHOOSING: Final = frozenset(
 )
 BY_ORDER: Final = frozenset({"arg_min", "arg_max", "min_by", "max_by"})
 WITHOUT_ZONE: Final = frozenset({"count", "epoch", "epoch_ms", "epoch_us", "epoch_ns"})
+RANGE_ENDS: Final = ("EXPR_PRECEDING_RANGE", "EXPR_FOLLOWING_RANGE")  # Those with an offset.
 WITH_OFFSET: Final = re.compile(r"(?i):[\d.]+ ?(z|[+-][\d:]+|[a-z][\w/+-]{2,})$|infinity$")
 SHORT_UNIT: Final = re.compile(r"(?i)(micro|milli)?seconds?|minutes?")  # Zones agree on these.
 TIME_UNIT: Final = re.compile(r"(?i)hour|min|sec|\d ?[hms]s?\b|\d:\d")
@@ -34,14 +35,25 @@ TIME_UNIT: Final = re.compile(r"(?i)hour|min|sec|\d ?[hms]s?\b|\d:\d")
 CALENDAR_UNIT: Final = re.compile(r"(?i)day|week|mon|year|quarter|decade|centur|\d ?[dwy]\b")
 
 
-def depends_on_zone(nodes: Sequence[Node], moment_columns: Iterable[str]) -> bool:
+def depends_on_zone(
+    nodes: Sequence[Node], moment_columns: Iterable[str], date_columns: Iterable[str] = ()
+) -> bool:
     """`nodes` are all parts of the query, each after its own parts."""
     moments = _Moments({name.lower() for name in moment_columns} | NEW_MOMENTS)
     try:
         moments.add_aliases(nodes)
-        return any(map(moments.needs_zone, nodes))
+        return any(map(moments.needs_zone, nodes)) or _truncates_date(nodes, date_columns)
     except RecursionError:
         return True
+
+
+def _truncates_date(nodes: Sequence[Node], date_columns: Iterable[str]) -> bool:
+    """PostgreSQL truncates a date to a moment. Only a cast takes its zone away again."""
+    dates = {name.lower() for name in date_columns}
+    casts = (node for node in nodes if node.get("class") == "CAST")
+    local = {id(cast["child"]) for cast in casts if _name_of(cast) in ("date", "timestamp")}
+    calls = (node for node in nodes if _name_of(node) == "date_trunc" and id(node) not in local)
+    return any(_name_of(each) in dates for call in calls for each in _operands_of(call)[1:])
 
 
 class _Moments:
@@ -86,6 +98,8 @@ class _Moments:
         name = _name_of(node)
         if kind == "CAST":
             return not self._is_fixed(node["child"]) if self._is(node) else self._is(node["child"])
+        if self._mixes_parts(node) or self._has_frame_of_days(node):
+            return True
         operands = _operands_of(node)
         is_since_today = name == "age" and len(operands) == 1
         if name in LOCAL_TIMES or is_since_today:
@@ -105,6 +119,21 @@ class _Moments:
         if kind in ("FUNCTION", "WINDOW") and name not in CHOOSING:
             return True
         return not all(map(self._is_fixed, operands))  # The others become moments.
+
+    def _mixes_parts(self, node: Node) -> bool:
+        """True for a UNION in which a moment meets a local time, which becomes a moment."""
+        selects = _selects_of(node) if node.get("type") == "SET_OPERATION_NODE" else []
+        return any(
+            any(map(self._is, values)) and not all(map(self._is_fixed, values))
+            for values in zip(*selects, strict=False)
+        )
+
+    def _has_frame_of_days(self, node: Node) -> bool:
+        if node.get("class") != "WINDOW":
+            return False
+        ends = [node[f"{end}_expr"] for end in ("start", "end") if node[end] in RANGE_ENDS]
+        is_by_moment = any(self._is(order["expression"]) for order in node["orders"])
+        return is_by_moment and not all(map(_is_duration, ends))
 
     def _is_fixed(self, node: Node) -> bool:
         """True if an expression gives the same moment in all zones."""

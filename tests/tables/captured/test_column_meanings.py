@@ -141,6 +141,23 @@ WARNED = (
     ("rank", "select rank from {t} group by rollup(rank) order by rank <desc>"),
     ("id", "select (select max(id) from {t} where id = a.id + 1) from {t} a order by 1 <desc>"),
     ("note", "select id from {t} order by note = 'open' <desc>"),
+    ("id", "select id % 2 from {t} group by rollup(1) order by 1 <desc>"),
+    ("id", "select sum(id) from {t} group by rollup(id) order by id <desc>"),
+    ("", "select case when id = 2 then 'big' end k from {t} order by k <desc>"),
+    (
+        "id",
+        "select sum(id) over (order by id rows between 1 following and 1 following) "
+        "from {t} order by 1 <desc>",
+    ),
+    ("id", "select max(id) from {t} where id = 0 union all select 1 order by 1 <desc>"),
+    ("note", "select note in (select 'open') from {t} order by 1 <desc>"),
+    (
+        "id",
+        "select percentile_disc(0.5) within group (order by nullif(id, 1)) "
+        "from {t} group by id order by 1 <desc>",
+    ),
+    ("id", "select round(<(id * 33000 + 0.145::float8)::numeric>, 2) from {t} order by id"),
+    ("weight", "select <weight>::numeric(20,2) from {t} order by id"),
     ("id", "select <(current_date + id - current_date) / 2> from {t} order by id"),
     ("id", "select round(<avg(id * id)>, 2) from {t}"),
     ("net", "select percentile_cont(0.5) within group (order by <net>) from {t}"),

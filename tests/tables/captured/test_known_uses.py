@@ -262,6 +262,21 @@ UNLISTED = (
         "combining truncated date with timestamp",
         "select date_trunc('year', day) from t union select local from t",
     ),
+    ("local", "`timestamp < '2024-01-31 9", "select local < '2024-01-31 9:00 PM' from t"),
+    ("instant", "`timestamptz < '2024", "select instant < '2024-03-30 17:00 PST' from t"),
+    ("day", "`'03/04/24'::date`", "select day > date '03/04/24' + 1 from t"),
+    ("day", "`coalesce(date, 'infinity')`", "select coalesce(day, 'infinity') from t"),
+    ("cents", "`power(1.5, 2)`", "select cents * (power(1.5, 2) + 1) from t"),
+    ("cents", "`round(approximate product, 2)`", "select round(cents * 5e-1, 2) from t"),
+    ("local", "`floor(approximate p", "select floor(extract(epoch from local) * 1000) from t"),
+    ("i", "`approximate product > 7`", "select avg(i) * 100 > 7 from t"),
+    ("id", "ORDER BY means the column", "select id::text from t order by id"),
+    (
+        "day",
+        "`desc` sorts",
+        "select day::text d from t where day > day2 group by rollup(1) order by 1 desc",
+    ),
+    ("doc", "`->` takes the whole condition", "select 1 from t where doc->'n' is null"),
     ("note", "syntax such as", "select note from t union by name select 'a' note"),
 )
 QUIET = (
@@ -295,6 +310,11 @@ QUIET = (
     "round(extract(day from day) * cents, 2) || ' EUR' from t where cents > '1.5' and r < '0.1' "
     "and extract(year from day) = '2024' and date_trunc('month', day) = '2024-02-01'",
     "select count(*) from t group by coalesce(code, 'absent'), case when flag then code end",
+    "select avg(i) * 100 share, sum(extract(epoch from took) / 3600 * cents) from t "
+    "where instant > '2024-01-01T10:00:00Z' and day < 'infinity' and local > timestamp "
+    "'2024-01-01 9:30' and day > date_trunc('month', current_date) - interval '1' year "
+    "group by note || chr(10) order by share",
+    "select flag, count(*), sum(id) from t group by rollup (flag) order by 2 desc, sum(id) desc",
     "summarize select id, note from t",
 )
 # Conditions that random nesting seldom reaches.

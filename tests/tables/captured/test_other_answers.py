@@ -50,6 +50,9 @@ ZONED = (
     "lag(created, 1, '2024-03-31') over ()",
     "(select created + ttl::interval from (select '1 day' as ttl))",
     "date_trunc('minute', created)::date",
+    "(select min(x) from (select timestamp '2024-01-01' x union all select created))",
+    "(select max(n) from (select count(*) over (order by x range interval '1 day' preceding) n "
+    "from (select created x union all select created + interval '24 hours')))",
 )
 ZONELESS = (
     "created",
@@ -89,6 +92,14 @@ def test_which_expressions_depend_on_the_zone(expression: str) -> None:
     differs = any(each != answers[0] for each in answers)
     assert differs == (expression in ZONED)
     assert depends_on_zone(parsed(text, ["orders"]).nodes, ["created"]) == differs
+
+
+def test_a_truncated_date_has_the_zone_of_the_database() -> None:
+    def depends(expression: str) -> bool:
+        return depends_on_zone(parsed(f"select {expression} from t", ["t"]).nodes, [], ["due"])
+
+    assert depends("extract(epoch from date_trunc('month', due))")
+    assert not depends("date_trunc('month', due)::date")
 
 
 def test_names_of_one_zone_do_not_differ() -> None:

@@ -59,6 +59,11 @@ def with_nulls(usual: Usual, *, has_nulls: bool = True) -> Usual:
     return {(): (replace(meaning_of(usual), has_nulls=has_nulls),)} if () in usual else usual
 
 
+def nullable(usual: Usual) -> Usual:
+    """Like `with_nulls`, but also for a value of which nothing is known."""
+    return with_nulls(usual or derived(Meaning("")))
+
+
 def place_of(node: Node) -> object:
     """Return what identifies an expression in each tree of the same text."""
     return node.get("query_location"), node.get("type"), node.get("function_name")

@@ -24,7 +24,7 @@ from ..conversions import EQUAL, OF_WHOLE_LIST, OF_WHOLE_VALUE, PICKING, UNEQUAL
 from ..scopes import Column, Scope, Usual, below, inside, stop_tracing
 from ..tree import expressions_in
 from . import floats, numbers, texts
-from .editor import Editor, Value, derived, meaning_of, meanings_in, place_of, with_nulls
+from .editor import Editor, Value, derived, meaning_of, meanings_in, nullable, place_of, with_nulls
 
 EQUALITIES: Final = (*EQUAL, *UNEQUAL, "COMPARE_DISTINCT_FROM", "COMPARE_NOT_DISTINCT_FROM")
 LIKE: Final = re.compile(r"!?~~\*?|(not_)?i?like_escape")
@@ -43,6 +43,7 @@ TO_TEXT: Final = re.compile(
 KEEPING_SCALE: Final = re.compile(r"[-+%&|]|//|<<|>>|mod|abs|sum|gcd|lcm|generate_series")
 # These can give null although no argument is null.
 GIVING_NULL: Final = re.compile(r"nullif|lag|lead|nth_value|->>|stddev(_samp)?|var(iance|_samp)")
+PERCENTILES: Final = ("quantile_cont", "quantile_disc")  # Their values are in their ORDER BY.
 # DuckDB parses `interval 7 day` as `to_days(7)`.
 GIVING_INTERVAL: Final = re.compile(r"age|to_(year|month|week|day|hour|minute|second)s")
 TRUNCATED_DATE: Final = "truncated date"  # This timestamp has a time zone only in PostgreSQL.
@@ -128,7 +129,8 @@ class Expressions:
             self._cast_operand = node["child"]
         values = self._values(operands_of(node) or list(expressions_in(node)), scope)
         if kind == "CASE_EXPR":  # PostgreSQL prefers the type of ELSE.
-            return self._choice([values[-1], *values[:-1]])
+            usual = self._choice([values[-1], *values[:-1]])
+            return nullable(usual) if any(each.meaning.has_nulls for each in values) else usual
         if kind == "OPERATOR_COALESCE":
             has_nulls = all(each.meaning.has_nulls for each in values)
             return with_nulls(self._choice(values), has_nulls=has_nulls)
@@ -139,6 +141,9 @@ class Expressions:
         if kind in ("ARRAY_SLICE", "OPERATOR_TRY"):
             return values[0].usual
         if kind == "LAMBDA" and values[0].meaning.name == "jsonb":  # DuckDB parses `->` as this.
+            if CONDITION.fullmatch(values[-1].node["type"]):
+                problem = "`->` takes the whole condition after it as its key"
+                self._editor.warn(values, f"{problem}; write parentheses, as in `(a->'k') is null`")
             written = self._trees.text_of(node) if values[0].meaning.has_trailing_zeros else ""
             part = replace(values[0].meaning, is_text=False, written=written)
             return with_nulls(derived(part, values))
@@ -220,7 +225,9 @@ class Expressions:
         if name == "decimal":
             scale = int(sizes[1] or 0) if len(sizes) > 1 else 0
             meaning = Meaning("numeric", size=scale if sizes else 3)
-            if not sizes and (own.name not in numbers.EXACT or own.size > meaning.size):
+            if own.name == "double" and not own.is_real and own.columns:
+                floats.warn_of_digits(editor, value, has_scale=bool(sizes))
+            elif not sizes and (own.name not in numbers.EXACT or own.size > meaning.size):
                 editor.warn([value], "`::numeric` rounds to three decimals", "::numeric(38,12)")
         elif name in ("float", "float4") and own.is_real:
             meaning = replace(own, is_narrowed=True)
@@ -257,7 +264,8 @@ class Expressions:
             return {}
         if not node.get("child"):
             is_count = function_of(columns[0].node or {}).startswith("count")
-            return with_nulls(columns[0].usual, has_nulls=not is_count)
+            has_one_row = is_count and not (query.get("group_expressions") or query.get("having"))
+            return with_nulls(columns[0].usual, has_nulls=not has_one_row)
         # This is IN, ANY or ALL.
         (outer,) = self._values([node["child"]], scope)
         selected = self._trees.query("select item from (select 1) items(item)")
@@ -268,13 +276,14 @@ class Expressions:
         if item.node["class"] != "COLUMN_REF":
             selected["from_table"]["subquery"]["node"] = query
             node["subquery"]["node"] = selected
-        return {}
+        has_nulls = outer.meaning.has_nulls or item.meaning.has_nulls
+        return derived(Meaning(""), [outer, item]) if has_nulls else {}
 
     def _call(self, node: Node, scope: Scope) -> Usual:
         editor = self._editor
         function = function_of(node)
         written = deepcopy(node) if function in ("/", "avg", "date_part") else node
-        self._clauses(node, scope)
+        sort_keys = self._clauses(node, scope)
         values = self._values(operands_of(node), scope)
         if not values:
             count = Meaning("integer", is_positive=not node.get("filter"))
@@ -294,31 +303,36 @@ class Expressions:
             usual = texts.after_replacing(usual, values[1])
         if function == "count":
             return with_nulls(usual, has_nulls=False)
-        may_be_null = node.get("filter") or GIVING_NULL.fullmatch(function)
+        if function in PERCENTILES and any(each.meaning.has_nulls for each in sort_keys):
+            return derived(meaning_of(usual), sort_keys)
+        may_be_null = _may_lack_rows(node) or GIVING_NULL.fullmatch(function)
         return with_nulls(usual) if may_be_null else usual
 
-    def _clauses(self, node: Node, scope: Scope) -> None:
-        """Edit the FILTER, PARTITION BY and ORDER BY of an aggregate or a window."""
+    def _clauses(self, node: Node, scope: Scope) -> list[Value]:
+        """Edit the clauses of an aggregate or a window, and return the keys of its ORDER BY."""
         self._values(list(expressions_in([node.get("filter"), node.get("filter_expr")])), scope)
         for partition in self._values(node.get("partitions") or (), scope):
             texts.compare(self._editor, [partition], is_ordered=False)
         within = (node.get("order_bys") or {}).get("orders")
-        for orders in (node.get("orders"), node.get("arg_orders"), within):
-            for order in orders or ():
-                self._sort_within(node, order, scope)
+        return [
+            self._sort_within(node, order, scope)
+            for orders in (node.get("orders"), node.get("arg_orders"), within)
+            for order in orders or ()
+        ]
 
-    def _sort_within(self, call: Node, order: Node, scope: Scope) -> None:
+    def _sort_within(self, call: Node, order: Node, scope: Scope) -> Value:
         function = function_of(call)
         (key,) = self._values([order["expression"]], scope)
         if function == "mode" and key.meaning.name == "citext":  # Its key is also its result.
             texts.warn_of_groups(self._editor, key)
-            return
+            return key
         if function == "quantile_cont" and key.meaning.name == "numeric":
             spelling = f"{self._trees.text_of(key.node)}::double precision"
             self._editor.warn([key], "a percentile is cut to the decimals of its values", spelling)
         if function == "string_agg" and call.get("distinct"):  # Its key must equal its argument.
             key = texts.as_argument(self._editor, key)
         order.update(self.sort_keys(order, key.node, key.usual)[0])
+        return key
 
     def _picked(self, node: Node, values: list[Value]) -> Usual | None:
         """Edit a call that passes values on. Return None for other calls."""
@@ -522,6 +536,17 @@ class Expressions:
 
 def _sorts_by_key(meaning: Meaning) -> bool:
     return meaning.name != "char" and texts.key_of(meaning) != "_0"
+
+
+def _may_lack_rows(call: Node) -> bool:
+    """True if an aggregate or a window may get no row, although its group has some."""
+    return bool(
+        call.get("filter")
+        or call.get("filter_expr")
+        or "FOLLOWING" in call.get("start", "")
+        or "PRECEDING" in call.get("end", "")
+        or call.get("exclude_clause", "NO_OTHER") != "NO_OTHER"
+    )
 
 
 def _is_untyped(node: Node) -> bool:

@@ -1,4 +1,4 @@
-"""Warns of arithmetic on a `real`, and of a double that may be divided by zero."""
+"""Warns of arithmetic on a `real`, of casts to `numeric`, and of dividing a double by zero."""
 
 from __future__ import annotations
 
@@ -47,6 +47,14 @@ def warn_of_cast(editor: Editor, real: Value, type_name: str) -> None:
     elif type_name == "numeric":
         problem = "a real keeps more than six digits as a numeric"
         editor.warn([real], problem, f"printf('%.6g', {text}::real)")
+
+
+def warn_of_digits(editor: Editor, double: Value, *, has_scale: bool) -> None:
+    """Warn of a cast to `numeric`. The binary digits beyond the 15th can decide a rounding."""
+    spelling = f"printf('%.15g', {editor.trees.text_of(double.node)})"
+    if not has_scale:
+        spelling += "::numeric(38,12)"
+    editor.warn([double], "a double keeps more than 15 digits as a numeric", spelling)
 
 
 def completed(result: Meaning, function: str, values: Sequence[Value]) -> Meaning:

@@ -23,6 +23,7 @@ from .texts import WITHOUT_ZEROS
 WHOLE: Final = "date part"  # A `numeric` there, and an integer here.
 FIXED: Final = "numeric(p,s)"  # Unlike with other numerics, its text has the same decimals in both.
 APPROXIMATE: Final = "approximate"  # A `numeric` there, and a double here.
+PRODUCT: Final = "approximate product"  # Its last digit may be wrong, also in a whole number.
 JSON_PART: Final = "jsonb part"  # The result of `->`, whose text has no spaces here.
 TRUNCATED: Final = "truncated date"  # It has a time zone only there.
 NARROW: Final = "cast real"  # A column's `real` is a double here, until it is cast.
@@ -96,7 +97,14 @@ LITERALS: Final = {
 
 # A string takes the type of its neighbour. These types take only the strings that fit a pattern.
 NO_STRING: Final = "(?!)"
+# Here `PM` is ignored, and abbreviations such as `PST` and other orders of a date mean other times.
+ISO_TIME: Final = (
+    r"[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}"
+    r"([ T][0-9]{1,2}:[0-9]{2}(:[0-9]{2}(\.[0-9]{1,6})?)?"
+    r"(Z| ?[+-][0-9]{2}(:?[0-9]{2})?| UTC| [A-Z][a-z]+(/[A-Za-z_]+)+)?)?"
+)
 COMPARED_STRINGS: Final = {
+    **dict.fromkeys(FAMILIES["moment"], f"{ISO_TIME}|-?infinity"),
     # They may be integers here, as `round(1)` is. DuckDB would round the string.
     **dict.fromkeys((WHOLE, APPROXIMATE, "double"), "-?[0-9]+"),
     "bytea": NO_STRING,  # DuckDB reads only one byte after `\x`.
@@ -105,6 +113,7 @@ COMPARED_STRINGS: Final = {
 # A choice does not convert a string to these types, so it must have only one spelling.
 CHOSEN_STRINGS: Final = {
     **COMPARED_STRINGS,
+    **dict.fromkeys(FAMILIES["moment"], ISO_TIME),  # The parts of infinity are null here.
     **dict.fromkeys(("time", "timetz", *FAMILIES["interval"]), "[^0-9]+"),  # Such as 'closed'.
     **dict.fromkeys(FAMILIES["document"], r"\{\}|\[\]"),
     **dict.fromkeys((TRUNCATED, "uuid", "inet", "cidr", "macaddr"), NO_STRING),
@@ -146,7 +155,7 @@ DAY_PARTS: Final = (
     *("decade", "century"),
 )
 ROUNDING: Final = ("round", "trunc", "floor", "ceil", "ceiling")
-UNITS: Final = ("year", "quarter", "month", "week", "day", "hour", "minute", "second")
+DAY_UNITS: Final = ("year", "quarter", "month", "week", "day")
 
 # A use has `=>` if PostgreSQL spells it differently. The warnings advise these spellings.
 GROUPS: Final = (
@@ -187,6 +196,10 @@ GROUPS: Final = (
     _values(FIRST, "nullif({T}, {T})", of=(*ALIKE[2:], *UNSORTED)),
     _values("real", "coalesce({real}, {count})"),
     # Numbers
+    # A product may miss a whole number by its last digit, so it is not compared or rounded.
+    _values(PRODUCT, "{approximate} * {T}", "{T} * {approximate}", of=("exact", APPROXIMATE)),
+    _values(PRODUCT, "{approximate product} T {exact}", of=("+", "-", "*", "/")),
+    _values(PRODUCT, "coalesce({approximate product}, {count})"),
     _values(WIDEST, "{number} + {number}", "{number} - {number}", "{number} * {number}"),
     _values(WIDEST, "{exact} % {exact}", "mod({exact}, {exact})"),
     _values(FIRST, "-{T}", "abs({T})", of=("number", "real")),
@@ -245,6 +258,7 @@ GROUPS: Final = (
     _values("text", "T({string}, {integer}, {integer})", of=("substr", "substring")),
     _values("text", "T({string}, {count}, {word})", of=("lpad", "rpad")),
     _values("text", "T({string}, {text}, {text})", of=("replace", "translate")),
+    _values("text", "chr({position})"),
     _values("text", "repeat({string}, {count})", "split_part({string}, {word}, {position})"),
     _values("integer", "strpos({string}, {text})", "position({text} in {text})"),
     _values("boolean", "starts_with({text}, {text})", "{text} ~ {regex}"),
@@ -274,15 +288,18 @@ GROUPS: Final = (
         "text",
         "date_part('T', {moment})::text",
         *("date_part('T', {moment}) || {text}", "{text} || date_part('T', {moment})"),
-        of=("year", "quarter", "month", "week", "day"),
+        of=DAY_UNITS,
     ),
     _values(
         WHOLE,
         "microsecond({T}) => extract(microseconds from {T})",
         of=("timestamp", "timestamptz", "time", "interval"),
     ),
-    _values(TRUNCATED, "date_trunc('T', {date})", of=UNITS),
-    _values(WIDEST, "date_trunc('T', {moment})", of=UNITS),
+    _values(TRUNCATED, "date_trunc('T', {date})", of=(*DAY_UNITS, "hour", "minute", "second")),
+    _values(WIDEST, "date_trunc('T', {moment})", of=(*DAY_UNITS, "minute", "second")),
+    _values(WIDEST, "date_trunc('hour', {local time})"),
+    # Where the clocks go back, DuckDB merges the two hours with the same name.
+    Group(WIDEST, ("date_trunc('hour', {moment})",), needs_utc=True),
     _values("date", "{date} + {integer}", "{date} - {integer}"),
     _values("integer", "{date} - {date}"),
     _values("timestamp", "{date} + {interval}", "{date} - {interval}", "{date} + {time}"),
@@ -321,7 +338,7 @@ GROUPS: Final = (
     _values("integer", "{boolean}::integer", "{money}::bigint => {money}::numeric::bigint"),
     _values(FIXED, "{T}::numeric(20,4)", of=("exact", "money", "text", JSON_PART)),
     _values("numeric", "{exact}::numeric"),
-    _values("numeric", "{float}::numeric(38,12)"),
+    _values("numeric", "{T}::numeric(38,12)", of=(APPROXIMATE, PRODUCT)),
     _values("double", "{T}::double precision", of=("number", NARROW, "text")),
     _values(NARROW, "{real}::real", "{cast real}::real"),
     _values("boolean", "{T}::boolean", of=("boolean", "text")),
@@ -337,6 +354,7 @@ GROUPS: Final = (
     _aggregates(FIRST, "min({T})", "max({T})", of=SORTABLE),
     _aggregates(APPROXIMATE, "avg({T})", of=("integer", WHOLE, APPROXIMATE)),
     _aggregates(FIRST, "avg({double})"),
+    _aggregates(PRODUCT, "T({approximate product})", of=("sum", "avg", "min", "max")),
     _aggregates(
         APPROXIMATE,
         "T({integer})",
@@ -388,6 +406,7 @@ ADVISED: Final = (
     _values(JSON_KEY, WITHOUT_ZEROS.format("{document}") + " => {document}"),
     _values("boolean", "{jsonb key} = {jsonb key}"),
     _values("numeric", "printf('%.6g', {real}::real)::numeric(20,4) => {real}::numeric(20,4)"),
+    _values("numeric", "printf('%.15g', {double})::numeric(20,4) => {double}::numeric(20,4)"),
     _values("integer", "year({moment}) => extract(year from {moment})::int"),
     _values(DAYS, "to_years({integer}) => make_interval({integer})"),
     _values(

@@ -2,24 +2,36 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import duckdb
 
 from raftlog.client.errors import InvalidArgument
 
 from ...changes.meanings import Meaning, Meanings
-from ...query_uses import Node
+from ...query_uses import Node, function_of
 from ..scopes import Column, Scope, Untraceable, columns_of, has_unknown, named, stop_tracing
 from ..tracing import Tracer, keeps_duplicates
-from ..tree import Trees
+from ..tree import Trees, expressions_in
 from . import numbers, texts
-from .editor import Editor, Value, columns_in, derived, meaning_of, meanings_in, with_nulls
+from .editor import (
+    Editor,
+    Value,
+    columns_in,
+    derived,
+    meaning_of,
+    meanings_in,
+    nullable,
+    with_nulls,
+)
 from .expressions import NO_ZONE, TRUNCATED_DATE, Expressions
 from .floats import Divisions
 from .unlisted import unlisted_uses
+
+AGGREGATE: Final = re.compile(r"count(_star)?|sum|avg|min|max|bool_\w+|\w+_agg|quantile_\w+")
 
 
 class Captured(NamedTuple):
@@ -122,6 +134,26 @@ def _unconverted(columns: set[str]) -> str:
     )
 
 
+def _is_aggregate(node: Node) -> bool:
+    return node.get("class") == "FUNCTION" and bool(AGGREGATE.fullmatch(function_of(node)))
+
+
+def _has_aggregate(node: Node) -> bool:
+    is_grouping = node.get("type") == "GROUPING_FUNCTION"
+    return is_grouping or _is_aggregate(node) or any(map(_has_aggregate, expressions_in(node)))
+
+
+def _is_cast_of(column: Column, name: str) -> bool:
+    """True for a cast of the column `name` that has no name of its own."""
+    node = column.node or {}
+    is_unnamed = column.name.lower() == column.written
+    if node.get("class") != "CAST" or not is_unnamed:
+        return False
+    while node["class"] == "CAST":
+        node = node["child"]
+    return bool(node.get("column_names", [""])[-1].lower() == name.lower())
+
+
 class _Tracer(Tracer):
     def __init__(
         self, database: Any, editor: Editor, divisions: Divisions, *, keeps_digits: bool
@@ -134,19 +166,28 @@ class _Tracer(Tracer):
     def _groups(self, node: Node, selected: list[Column], scope: Scope) -> None:
         for usual in self._grouped(node, selected, scope):
             texts.warn_of_groups(self._editor, Value(node, usual))
-        if len(node["group_sets"]) > 1:  # The totals of ROLLUP and CUBE have null keys.
-            for index, column in enumerate(selected):
-                if column.node and column.node["class"] == "COLUMN_REF":
-                    selected[index] = column._replace(usual=with_nulls(column.usual))
+        has_totals = len(node["group_sets"]) > 1  # Those of ROLLUP and CUBE have null keys.
+        # Without GROUP BY, an aggregate may get no rows.
+        is_one_group = not node["group_sets"] and node["aggregate_handling"] != "FORCE_AGGREGATES"
+        for index, column in enumerate(selected):
+            item = column.node or {}
+            is_key = has_totals and not _has_aggregate(item)
+            is_sum = _is_aggregate(item) and not function_of(item).startswith("count")
+            if is_key or (is_one_group and is_sum):
+                selected[index] = column._replace(usual=nullable(column.usual))
 
     def _keys(self, order: Node, selected: list[Column], scope: Scope) -> list[Node]:
         key = order["expression"]
         names = key.get("column_names", ())
         if len(names) == 1 and not named(selected, names[0]):
-            # PostgreSQL names `state::text` after its column, so ORDER BY means the text.
+            # PostgreSQL names `state::text` after its column, so ORDER BY means the cast.
+            own = Value(key, scope.find(names))
             cast = named(selected, self._trees.text_of(self._trees.expression("_0::text", key)))
-            if cast:
+            if cast and (own.meaning.is_text or own.meaning.name == "text"):
                 return self._conversions.sort_keys(order, key, cast.usual)
+            if own.meaning.columns and any(_is_cast_of(each, names[0]) for each in selected):
+                problem = "ORDER BY means the column here, and its selected cast in PostgreSQL"
+                self._editor.warn([own], f"{problem}; give the cast another name with `as`")
         return super()._keys(order, selected, scope)
 
     def _unite(self, node: Node, results: list[list[Column]]) -> list[Column]:

@@ -18,8 +18,9 @@ from ...query_uses import Node, constant_of, function_of, operands_of
 from ..scopes import Column, Scope, Untraceable, Usual, has_unknown, named, stop_tracing
 from ..tracing import Tracer, keeps_duplicates
 from ..tree import expressions_in
+from ..zone_use import RANGE_ENDS
 from .editor import Editor, columns_in, meaning_of, place_of
-from .known import DAYS, FAMILIES, FIXED, SIMPLE
+from .known import APPROXIMATE, DAYS, FAMILIES, FIXED, ISO_TIME, PRODUCT, SIMPLE
 from .matching import (
     UNKNOWN,
     UNTYPED,
@@ -129,6 +130,7 @@ class Uses:
         self._visit_query = visit_query
         self._seen: dict[int, tuple[Node, Usual]] = {}  # The node is kept, so that its id is.
         self._matcher = Matcher(editor.trees, self._type_of, is_utc=editor.is_utc)
+        self._unlisted_constants: dict[int, str] = {}  # By the id of the node that has them.
         self._conditions: set[int] = set()  # The ids of the nodes for which null means false.
 
     def compute(self, node: Node, scope: Scope) -> None:
@@ -142,8 +144,12 @@ class Uses:
         return self._note(node, self._visit(node, scope))
 
     def sort_keys(self, order: Node, expression: Node, usual: Usual) -> list[Node]:
-        self.check_clause("sorting", "<", [usual])
+        self._check_sorting(usual)
         return [order]
+
+    def _check_sorting(self, usual: Usual) -> None:
+        if meaning_of(usual).name != PRODUCT:  # Its last digit only decides between equal values.
+            self.check_clause("sorting", "<", [usual])
 
     def check_clause(self, clause: str, operator: str, found: Sequence[Usual]) -> None:
         """Warn of a clause that compares these values with each other."""
@@ -183,6 +189,8 @@ class Uses:
                 self._warn(node, columns_in([usual]), "a whole row as a value")
             return usual or _usual(clock)
         if kind == "CONSTANT":
+            if "e" in (constant_of(node, "NUMERIC") or "").lower():
+                return _usual(APPROXIMATE)
             return _usual(CONSTANTS.get(node.get("literal", {}).get("kind"), UNTYPED))
         if kind == "SUBQUERY":
             return self._subquery(node, scope)
@@ -206,7 +214,27 @@ class Uses:
             return _usual(UNKNOWN, columns)
         if function_of(node) == "row":  # A comparison takes its values one by one.
             return _usual("row", columns)
-        return _usual(self._result(node, columns), columns)
+        result = self._result(node, columns)
+        self._pass_on_constants(node, columns)
+        return _usual(result, columns)
+
+    def _pass_on_constants(self, node: Node, columns: Sequence[str]) -> None:
+        """Warn of a constant such as `power(1.05, 2)` once it meets a captured column."""
+        for each in arguments_of(node):
+            use = self._unlisted_constants.get(id(each))
+            if use and columns:
+                self._warn(each, columns, use)
+            elif use:
+                self._unlisted_constants[id(node)] = use
+
+    def _may_differ_alone(self, node: Node) -> bool:
+        """True for a call with constants, and for a time that is not written as in ISO 8601."""
+        if node["class"] == "CAST":
+            string = constant_of(node["child"], "STRING")
+            is_time = string is not None and cast_type(node) in FAMILIES["moment"]
+            return is_time and not re.fullmatch(ISO_TIME, string or "")
+        types = [self._type_of(each) for each in arguments_of(node)]
+        return node["class"] == "FUNCTION" and bool(types) and UNKNOWN not in types
 
     def _result(self, node: Node, columns: Sequence[str]) -> str:
         arguments = arguments_of(node)
@@ -223,6 +251,8 @@ class Uses:
                 self.warnings.pop(id(part), None)
             if node["class"] != "CAST" or match.result:
                 return match.result
+        elif not columns and self._may_differ_alone(node):
+            self._unlisted_constants[id(node)] = f"`{self._written(node)}`"
         elif place_of(node) not in self._editor.warned_places:
             self._warn(node, columns, f"`{self._written(node)}`")
         if node["class"] == "CAST":
@@ -243,12 +273,9 @@ class Uses:
         for order in _orders_of(node):
             if id(order["expression"]) not in self._seen:
                 keys.append(self.visit(order["expression"], scope))
-                self.check_clause("sorting", "<", keys[-1:])
+                self._check_sorting(keys[-1])
         for end in ("start", "end"):
-            if node.get("orders") and node.get(end) in (
-                "EXPR_PRECEDING_RANGE",
-                "EXPR_FOLLOWING_RANGE",
-            ):
+            if node.get("orders") and node.get(end) in RANGE_ENDS:
                 key = self._seen[id(node["orders"][0]["expression"])][1]
                 offset = self.visit(node[f"{end}_expr"], scope)
                 self.check_clause("a RANGE frame of", "-", [key, offset])
