@@ -154,6 +154,25 @@ def test_a_log_with_a_damaged_header_is_set_aside_as_it_is(
     assert (found.start_offset, found.end_offset) == (0, 12)
 
 
+def test_whole_segments_need_their_own_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    files = MemoryFiles()
+    log = new_log(files)
+    for _ in range(100):
+        log.append_as_leader(
+            batch(b"x" * 1000), leader_epoch=0, now_ms=T0, origin=AppendOrigin.CLIENT
+        )
+    run(log.flush())
+    (segment,) = set_aside_logs.segments_in(files, log.directory)
+    with closing(files.open(segment)) as file:
+        file.write_at(file.size() - 9, (b"!",))
+    room_bytes = files.size(segment) // 2
+    spare_bytes = files.space("/data").usable_bytes - room_bytes
+    monkeypatch.setattr(set_aside_logs, "SPARE_BYTES", spare_bytes)
+    with pytest.raises(StorageError, match="bytes free"):
+        run(set_aside_logs.copy_tail(files, log, 98, reason="test", now_ms=T0))
+    assert files.list("/data") == ["flights-3"]
+
+
 def test_a_failed_sync_leaves_nothing() -> None:
     def fail(operation: str, path: str) -> None:
         if operation == "sync" and path.endswith(".log"):

@@ -358,6 +358,9 @@ async def _copy_segments(files: Files, log: Log, path: str, start_offset: Offset
     """
     for partial_copy in segments_in(files, path):
         await files.remove_later(partial_copy)
+    # The first segment may be much larger than its part of the tail.
+    size_bytes = sum(each.size_bytes for each in log.segments.from_offset(start_offset))
+    await require_room(files, _parent(path), size_bytes)
     for segment in log.segments.from_offset(start_offset):
         await copy_segment(files, segment, f"{path}/{file_name(segment.base_offset, LOG_SUFFIX)}")
 
