@@ -109,3 +109,24 @@ def test_the_time_zone_the_children_and_the_new_partitions():
     stored = state.definition_of(state.tables["public.logs"], capture="shop")
     assert (stored.time_zone, stored.children) == (logs.time_zone, logs.children)
     assert state.tables["public.products"].new_partitions == {16418: 730}
+
+
+def test_the_collations():
+    value = values_in("capture-additions-3/records.tsv")[b"public.logs"]
+    earlier = decode_definition("shop.public.logs", value)
+    assert earlier.default_collation == ""
+    assert all(column.is_deterministic for column in earlier.columns)
+
+    value = values_in("capture-additions-4/records.tsv")[b"public.users"]
+    users = decode_definition("site.public.users", value)
+    assert users.default_collation == "en-US"
+    assert [(each.collation, each.is_deterministic) for each in users.columns] == [
+        ("", True),
+        ("en-US", True),
+        ("caseless", False),
+    ]
+
+    state = decode_state("_capture.site", values_in("capture-additions-4/state.tsv"))
+    assert (
+        state.definition_of(state.tables["public.users"], capture="site").columns == users.columns
+    )

@@ -113,6 +113,12 @@ SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quo
         JOIN pg_namespace child_schema ON child_schema.oid = child.relnamespace
         WHERE child.oid <> c.oid AND child.relpersistence <> 't' ORDER BY child.oid
     ) END AS children,
+    (
+        SELECT coalesce(
+            to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', datcollate::text
+        )
+        FROM pg_database d WHERE datname = current_database()
+    ) AS default_locale,
     CASE WHEN relkind = 'r' AND indexrelid IS NULL THEN (
         SELECT json_agg(json_build_object(
             'quoted', quote_ident(x.relname), 'file', x.relfilenode::int8,
@@ -161,13 +167,9 @@ SELECT attrelid, attnum, attname, atttypid, atttypmod, attgenerated, a.xmin::tex
     ARRAY(
         SELECT enumlabel::text FROM pg_enum WHERE enumtypid = item.oid ORDER BY enumsortorder
     ) AS labels,
-    (
-        SELECT CASE WHEN collname <> 'default' THEN collname::text ELSE coalesce(
-            to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', datcollate::text
-        ) END
-        FROM pg_collation c, pg_database d
-        WHERE c.oid = attcollation AND datname = current_database()
-    ) AS locale,
+    (SELECT collname::text FROM pg_collation WHERE oid = attcollation) AS collation_name,
+    (SELECT NOT collisdeterministic FROM pg_collation WHERE oid = attcollation)
+        AS is_nondeterministic,
     (
         SELECT CASE WHEN provider = 'i' OR ctype = 'PG_UNICODE_FAST' THEN 'full'
             WHEN ctype IN ('C', 'POSIX') THEN 'ascii' END
@@ -256,6 +258,7 @@ class Declaration(NamedTuple):
     labels: tuple[str, ...] = ()  # The values of that type in their order, if it is an enum.
     collation: str = ""  # Empty if it has none, or sorts by code points.
     casing: str = ""  # See `ColumnDefinition`.
+    is_deterministic: bool = True
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -287,6 +290,7 @@ class Table:
     is_listed: bool  # True if the publication names the table itself.
     published_ancestor: str | None  # The stream sends the changes of a partition as this table's.
     children: tuple[str, ...]  # The tables that inherit from it on all levels. No partitions.
+    default_collation: str  # The database's. Empty if it sorts by code points.
     usable_index: str | None  # A unique index that could be its key, quoted.
     index_keys: tuple[IndexKey, ...]  # The narrowest first. Empty if it has a primary key.
     is_filtered: bool  # True if the publication has only some of its rows or columns.
@@ -404,8 +408,9 @@ def _table_of(
                 each.atttypid in contents,
                 each.item_type,
                 tuple(each.labels),
-                "" if BY_CODE_POINTS.fullmatch(each.locale or "C") else each.locale,
+                _collation_of(each.collation_name, default_locale=root.default_locale),
                 each.casing or "",
+                is_deterministic=not each.is_nondeterministic,
             )
             for each in sent
         },
@@ -424,6 +429,7 @@ def _table_of(
         is_listed=root.is_listed,
         published_ancestor=root.published_ancestor,
         children=tuple(root.children or ()),
+        default_collation=_collation_of("default", default_locale=root.default_locale),
         usable_index=root.usable_indexes[0]["quoted"] if root.usable_indexes else None,
         index_keys=tuple(_index_keys(root, columns, streamed)),
         is_filtered=root.is_filtered,
@@ -498,3 +504,9 @@ class Types:
         if row.is_enum:
             return TEXT._replace(enum_oid=oid)
         return ValueType(row.sql_name, row.typname) if row.is_common else TEXT
+
+
+def _collation_of(name: str | None, *, default_locale: str) -> str:
+    """Return the locale by which a collation sorts, or "" if it sorts by code points."""
+    locale = default_locale if name == "default" else name
+    return "" if not locale or BY_CODE_POINTS.fullmatch(locale) else locale

@@ -119,7 +119,12 @@ class Descriptions:
             name: self._state.topic_of(name, prefix=self._options.prefix)
             for name in table.children[:CHILDREN_MAX]
         }
-        self._state.describe(table.name, time_zone=self.time_zone, children=children)
+        self._state.describe(
+            table.name,
+            time_zone=self.time_zone,
+            default_collation=table.default_collation,
+            children=children,
+        )
 
     def _describe(self, table: Table) -> None:
         known = self._state.tables[table.name]
@@ -138,6 +143,7 @@ class Descriptions:
                 labels=table.declarations[name].labels,
                 collation=table.declarations[name].collation,
                 casing=table.declarations[name].casing,
+                is_deterministic=table.declarations[name].is_deterministic,
             )
             for name, oid, modifier in table.columns
             if name not in hidden

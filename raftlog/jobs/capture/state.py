@@ -133,6 +133,7 @@ class Description(Struct, frozen=True):
     has_right_values: bool = False
     erasure: Erasure = Erasure()
     time_zone: str = ""
+    default_collation: str = ""
     children: dict[str, TopicName] = {}
 
 

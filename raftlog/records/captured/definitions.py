@@ -42,6 +42,7 @@ class ColumnDefinition(Struct, frozen=True):
     collation: str = ""  # The locale by which its text sorts. Empty if it sorts by code points.
     # How `upper` and `lower` work: only on `ascii`, by Unicode's `full` rules, or else by letter.
     casing: str = ""
+    is_deterministic: bool = True  # False if its collation takes different texts as equal.
 
 
 class Snapshot(Struct, frozen=True):
@@ -142,6 +143,7 @@ class Definition(Struct, frozen=True, kw_only=True):
     # See checkpoints.py. An earlier release writes the definition again at its start, without this.
     has_checkpoints: bool = False
     time_zone: str = ""  # The zone of the application's sessions. Empty if it is not known.
+    default_collation: str = ""  # The `collation` of text that is no column's, such as in JSON.
     # The tables that inherit from it on all levels, each with the topic that it has or would get.
     children: dict[str, TopicName] = {}
 

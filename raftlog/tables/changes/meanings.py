@@ -62,6 +62,8 @@ class Meaning(UsualType):
     labels: tuple[str, ...] = ()  # An enum's values, in their order.
     new_labels: tuple[str, ...] = ()  # Rows can have a value seconds before the definition does.
     collation: str = ""
+    default_collation: str = ""  # The collation of a column's database.
+    is_deterministic: bool = True  # False if a column's collation takes different texts as equal.
     has_nulls: bool = False
     is_bigint: bool = False  # Unlike that of smaller integers, its sum is a `numeric`.
     is_real: bool = False  # A `real` is held as the double with the same decimal digits.
@@ -93,6 +95,7 @@ def meanings_of(
     changes_case = bool(CHANGING_CASE.search(query))
     keys = {each.replace("''", "'") for each in EXTRACTED_KEY.findall(query)}
     defined = {each.field: each for each in definition.columns} if definition else {}
+    default_collation = definition.default_collation if definition else ""
     present = set(rows.column_names)
     found: dict[Place, Meaning] = {}
     for column in layout.columns:
@@ -107,6 +110,8 @@ def meanings_of(
         meaning.has_nulls = before.has_nulls or values.null_count > 0
         meaning.source_type = _source_type(source)
         meaning.collation = source.collation
+        meaning.default_collation = default_collation
+        meaning.is_deterministic = source.is_deterministic
         meaning.is_real = base == "real"
         meaning.is_bigint = base == kinds.BIGINT
         meaning.is_text = values.type == pa.string() and meaning.name not in LIKE_TEXT

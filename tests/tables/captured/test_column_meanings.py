@@ -24,6 +24,7 @@ from raftlog.tables.client import TableClient
 from raftlog.tables.sql.engine import query
 from tests.in_process import run_here
 from tests.jobs.capture.captures import Pipeline
+from tests.jobs.capture.databases import Database
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.long
@@ -235,6 +236,50 @@ def test_a_query_is_equal_or_warned(pipeline: Pipeline) -> None:
         flags = "select concat(id > 1, note is null) from {t} order by id"
         assert ours(flags)[0] == pipeline.database.run(flags.format(t="t"))
         assert not wrong, "\n".join(wrong)
+
+
+BY_COLLATION = (
+    "select 1 from t order by doc->>'city'",
+    "select min(lower(doc->>'city')) from t",
+    "select 1 from t order by case when id < 10 then '<10' else '10-20' end",
+    "select 1 from t order by coalesce(id::text, name)",
+    "select 1 from t where (name, id) > ('b', 1)",
+    "select min(x) from (select id::text x from t union all select name from t) u",
+    "select 'ann' x from t union all select 'Bob' order by x",
+)
+BY_CODE_POINTS = (
+    "select 1 from t order by code || 'a', (doc->>'city') collate \"C\", (doc->>'n')::int",
+    "select 1 from t order by case when id < 10 then 'low' else 'high' end",
+    "select mail, count(mail) over () from t where mail is not null",
+)
+
+
+def test_text_has_the_collation_of_its_database(pipeline: Pipeline) -> None:
+    server = pipeline.database.server
+    name = f"{pipeline.database.name}_english"
+    with server.connect() as connection:
+        if connection.info.server_version < 150_000:
+            pytest.skip("a database has an ICU locale from PostgreSQL 15 on")
+        locale = "LOCALE_PROVIDER icu ICU_LOCALE 'en-US'"
+        connection.execute(f"CREATE DATABASE {name} TEMPLATE template0 {locale}")
+    english = pipeline._replace(database=Database(server, name))
+    english.database.run(
+        "CREATE COLLATION caseless "
+        "(provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
+        "CREATE TABLE t (id int PRIMARY KEY, doc jsonb, name text, "
+        'code text COLLATE "C", mail text COLLATE caseless)',
+        """INSERT INTO t VALUES (1, '{"city": "berlin", "n": 1}', 'ann', 'a', 'Ann@x')""",
+    )
+    english.capture("t")
+    with closing(TableClient(pipeline.servers)) as client:
+
+        def warnings_of(text: str) -> str:
+            return " ".join(answer(client, text, latest_rows=[english.topic("t")])[1])
+
+        assert [text for text in BY_COLLATION if "collation en-US" not in warnings_of(text)] == []
+        assert [text for text in BY_CODE_POINTS if warnings_of(text)] == []
+        assert "nondeterministic" in warnings_of("select 1 from t where mail = 'ann@x'")
+        assert "nondeterministic" in warnings_of("select count(distinct mail) from t")
 
 
 def test_a_label_may_come_before_its_definition(

@@ -70,7 +70,8 @@ def place_of(node: Node) -> object:
 
 
 class Editor:
-    def __init__(self, trees: Trees, *, zone: str) -> None:
+    def __init__(self, trees: Trees, *, zone: str, default_collation: str = "") -> None:
+        self.default_collation = default_collation
         self.is_utc = zone.removeprefix("Etc/") in ("UTC", "GMT")
         self.trees = trees
         self.warnings: list[str] = []

@@ -187,6 +187,9 @@ class Expressions:
         return [Value(each, self.visit(each, scope)) for each in nodes]
 
     def _choice(self, values: Sequence[Value]) -> Usual:
+        return texts.with_collation_of_choice(self._editor, self._with_one_form(values), values)
+
+    def _with_one_form(self, values: Sequence[Value]) -> Usual:
         """Edit the possible results of CASE or the like, so that they have one form."""
         typed = [each for each in values if not _is_untyped(each.node)]
         if not any(() in each.usual for each in typed):
@@ -219,7 +222,8 @@ class Expressions:
         own = value.meaning
         meaning = Meaning(CAST_NAMES.get(name, ""))
         if meaning.name == "text":
-            meaning.collation = own.collation
+            has_words = own.name in ("enum", "jsonb")  # Collations agree on digits.
+            meaning.collation = editor.default_collation if has_words else own.collation
         meaning.is_positive = meaning.name == "double"
         meaning.is_bigint = name in ("bigint", "int8")
         if name == "decimal":
@@ -490,7 +494,9 @@ class Expressions:
         ):
             self._substring(node, values)
         if TO_TEXT.fullmatch(function):
-            return Meaning("text", collation=max(each.collation for each in meanings))
+            return Meaning("text", collation=texts.collation_of_result(self._editor, meanings))
+        if function == "->>" and meanings[0].columns:
+            return Meaning("", collation=self._editor.default_collation)
         if function == "-" and names == ["time", "time"]:
             self._editor.replace(node, "to_microseconds(epoch_us(_0) - epoch_us(_1))", *values)
             return Meaning("interval")

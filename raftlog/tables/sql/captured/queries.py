@@ -92,12 +92,14 @@ def _traced(
     special = {at[0] for table in meanings.values() for at, each in table.items() if each.is_text}
     lost: set[str] = set()
     ((zone,),) = database.execute("select current_setting('TimeZone')").fetchall()
+    every = [each for table in meanings.values() for each in table.values()]
+    collation = max(each.default_collation for each in every)
     while True:
         columns = {}
         for name, table in tables.items():
             kept = {at: each for at, each in meanings.get(name, {}).items() if at[0] not in lost}
             columns[name] = columns_of([each.name for each in table], kept)
-        editor = Editor(Trees(database), zone=zone)
+        editor = Editor(Trees(database), zone=zone, default_collation=collation)
         divisions = Divisions(editor)
         tracer = _Tracer(database, editor, divisions, keeps_digits=not captured.way_to_widen)
         query = editor.trees.query(text)
@@ -213,6 +215,7 @@ class _Tracer(Tracer):
                 usual = derived(texts.with_new_labels(own, meanings), values)
             if texts.has_other_text(own, values):
                 usual = derived(Meaning("text"), values)
+            usual = texts.with_collation_of_choice(self._editor, usual, values)
             if not keeps_duplicates(node):
                 texts.warn_of_groups(self._editor, Value(node, usual))
             united.append(same[0]._replace(usual=usual))

@@ -16,6 +16,8 @@ from . import literals
 from .editor import Editor, Value, derived, meaning_of, meanings_in
 
 TIMES: Final = ("time", "timetz", "interval")
+COLLATABLE: Final = ("text", "varchar", "char", "citext")
+PLAIN_LABELS: Final = (re.compile("[a-z0-9]+"), re.compile("[A-Z][a-z0-9]*"), re.compile("[A-Z]+"))
 TEMPLATES: Final = {
     "char": "rtrim(_0::varchar, ' ')",
     "citext": "lower(_0::varchar)",
@@ -75,6 +77,29 @@ def with_new_labels(own: Meaning, meanings: Sequence[Meaning]) -> Meaning:
     """Return `own` with the labels that only the other columns of its enum have so far."""
     every = {label for each in meanings for label in (*each.labels, *each.new_labels)}
     return replace(own, new_labels=tuple(sorted(every - {*own.labels}))) if own.labels else own
+
+
+def collation_of_result(editor: Editor, operands: Sequence[Meaning]) -> str:
+    """Return the collation of a computed text. Without a text as operand, it is the database's."""
+    if not any(each.name in COLLATABLE for each in operands):
+        return editor.default_collation
+    return max(each.collation for each in operands)
+
+
+def with_collation_of_choice(editor: Editor, usual: Usual, choices: Sequence[Value]) -> Usual:
+    """Add the collation to the result of a CASE, a UNION or the like."""
+    collation = max(each.meaning.collation for each in choices)
+    labels = [constant_of(each.node, "STRING") for each in choices]
+    if not meaning_of(usual).name and not _are_plain([each for each in labels if each]):
+        collation = collation or editor.default_collation
+    if not collation or (usual and () not in usual):
+        return usual
+    return {(): (replace(meaning_of(usual), collation=collation),)}
+
+
+def _are_plain(labels: Sequence[str]) -> bool:
+    """True if the usual collations sort these labels as their code points do."""
+    return any(all(map(pattern.fullmatch, labels)) for pattern in PLAIN_LABELS)
 
 
 def compare(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> None:
@@ -154,6 +179,7 @@ def warn_of_text(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -
     """Warn of the compared values that have no conversion."""
     for value in values:
         names = {each.name for each in meanings_in([value.usual]) if each.is_text}
+        collation = max((each.collation for each in meanings_in([value.usual])), default="")
         if not is_ordered:
             names -= {"enum", *UNSORTABLE}
         if names and () not in value.usual:
@@ -162,7 +188,7 @@ def warn_of_text(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -
             key = editor.trees.text_of(value.node)
             advice = f"use `->>` for strings, and for numbers `{key}::numeric(38,12)`"
             editor.warn([value], f"JSON sorts as text; {advice}")
-        elif is_ordered and (collation := value.meaning.collation):
+        elif is_ordered and collation:
             problem = f"text sorts by code points, and not by the collation {collation}"
             editor.warn([value], f'{problem}; with `collate "C"`, PostgreSQL does the same')
         elif is_ordered and value.meaning.new_labels:

@@ -110,6 +110,8 @@ def typed_columns(meanings: Meanings) -> dict[str, Usual]:
 
 
 def _type_of(column: Meaning) -> str:
+    if not column.is_deterministic:
+        return "text with a nondeterministic collation"
     if column.name == OTHER:
         return column.source_type
     if column.name == "numeric" and not (column.is_padded or column.is_text):
