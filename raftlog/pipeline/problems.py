@@ -17,6 +17,8 @@ from .links import Difference
 KEEPS_LAST_ROWS: Final = "keeps_last_rows"
 # A figure of a sink whose table has lost rows. The topic may still have them.
 DAMAGED_TABLE: Final = "damaged_table"
+# A figure of a sink whose table has a feature that the sink can't use. No retry helps.
+UNSUPPORTED_TABLE: Final = "unsupported_table"
 
 
 class Level(StrEnum):

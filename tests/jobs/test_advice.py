@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 from collections.abc import Iterator
@@ -11,7 +10,7 @@ from pathlib import Path
 import pytest
 from deltalake import DeltaTable
 
-from raftlog import Admin
+from raftlog import Admin, Record
 from raftlog.local.mailbox import find_mailboxes
 from raftlog.local.processes import raftlog_command, start_process, stop_processes
 from raftlog.testing import Cluster
@@ -71,23 +70,25 @@ def test_a_reload_knows_the_result_of_a_query(cluster: Cluster, admin: Admin, fi
 
 def test_a_table_beyond_repair_is_filled_again(cluster: Cluster, admin: Admin, file: Path) -> None:
     cluster.create_topic("orders", partitions=1)
-    admin.produce("orders", ['{"n": 1}'])
+    admin.produce("orders", [Record({"n": 1}, key="a")])
     table = file.with_name("orders")
-    assert "is running" in reload(file, '[lake]\nsink = "orders"\ndelta = "orders"\ninterval = 1')
+    job = '[lake]\nsink = "orders"\ndelta = "orders"\nupsert = true\ninterval = 1'
+    assert "is running" in reload(file, job)
     assert numbers_in(table) == [1]
 
-    protocol = {"minReaderVersion": 1, "minWriterVersion": 7, "writerFeatures": ["identityColumns"]}
-    commit = table / "_delta_log" / f"{DeltaTable(table).version() + 1:020}.json"
-    commit.write_text(json.dumps({"protocol": protocol}))
-    assert "IdentityColumns" in run_here("jobs", "check", str(file), status=1)[0]
+    DeltaTable(table).alter.set_table_properties({"delta.enableDeletionVectors": "true"})
+    refusal = run_here("jobs", "check", str(file), status=1)[0]
     failure = run_here("jobs", "restart", "lake", status=1)[0]
-    assert "IdentityColumns" in failure
+    for printed in (refusal, failure):
+        assert "deletionVectors" in printed
+        assert not re.search("datafusion|by itself", printed)
+        assert set(re.findall(r"raftlog jobs (\w+)", printed)) == {"refill"}
 
-    admin.produce("orders", ['{"n": 2}'])
-    assert "job lake is running" in follow(failure, "refill")
+    admin.produce("orders", [Record({"n": 2}, key="b")])
+    assert "job lake is running" in follow(refusal, "refill")
     assert numbers_in(table) == [1, 2]
     (old,) = file.parent.glob("orders_old_*")
-    assert numbers_in(old) == [1]
+    assert DeltaTable(old).count() == 1
 
 
 def test_a_pattern_fills_only_the_broken_table_again(

@@ -6,6 +6,7 @@ import os
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, chdir
 from dataclasses import replace
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
@@ -139,6 +140,8 @@ def task_of(job: Job, given: Given) -> Task:
 
 def _as_job(task: Task, name: str) -> Task:
     """Tell the work its job's name, so that its stops ask for a request, not for an option."""
+    if task.check_with is not None:
+        task = replace(task, check=partial(task.check_with, Decisions(job=name)))
     if task.open_with is None:
         return task
 

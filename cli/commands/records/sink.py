@@ -6,7 +6,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import astuple, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Final
@@ -192,16 +192,15 @@ def sink(
 
     opened = _opened if pattern is None else _opened_pattern
 
-    def open_with(decisions: Decisions) -> AbstractContextManager[Work]:
-        return opened(
-            session, destination, lambda topic: replace(options_of(topic), decisions=decisions)
-        )
+    def options_with(decisions: Decisions) -> Callable[[str], Options]:
+        return lambda topic: replace(options_of(topic), decisions=decisions)
 
     return Task(
         session,
         open=lambda: opened(session, destination, options_of),
-        open_with=open_with,
+        open_with=lambda decisions: opened(session, destination, options_with(decisions)),
         check=lambda: _check(session, destination, options_of),
+        check_with=lambda decisions: _check(session, destination, options_with(decisions)),
         name=name,
         default_name=_table_name_of(destination),
         work_id=work_id_of(*astuple(published(destination))),

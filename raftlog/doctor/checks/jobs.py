@@ -10,7 +10,15 @@ from raftlog.config.topic import keeps_every_key
 from raftlog.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG
 from raftlog.pipeline.open_gaps import GAP
 from raftlog.pipeline.owners import STORED_STOP
-from raftlog.pipeline.problems import CAUSES, Cause, Form, Problem, explains_state, form_of
+from raftlog.pipeline.problems import (
+    CAUSES,
+    UNSUPPORTED_TABLE,
+    Cause,
+    Form,
+    Problem,
+    explains_state,
+    form_of,
+)
 from raftlog.pipeline.questions import is_only_change
 from raftlog.pipeline.reports import (
     JobStatus,
@@ -115,7 +123,7 @@ def _sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[str, .
     if GAP in problem.figures:
         return tuple(gap_sentences(job, problem))
     if entry.form is Form.FAILURE:
-        return f"{name} can't write {problem.subject}", _reason(problem), entry.meaning
+        return f"{name} can't write {problem.subject}", _reason(problem), _meaning(problem)
     if problem.code is Cause.BAD_RECORDS:
         count = problem.figures.get("records")
         records = counted(count, "open bad record") if isinstance(count, int) else "bad records"
@@ -168,13 +176,13 @@ def _cause_and_advice(name: str, detail: str) -> tuple[str, str]:
 
 def _state_sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[str, ...]:
     text = f"job {job.name} {HEADLINES.get(problem.code) or HEADLINES.get(job.state, 'fails')}"
-    meaning = CAUSES[problem.code].meaning
+    meaning = _meaning(problem)
     if job.state == "stopped" and is_only_change(job.problems):
         text = f"job {job.name} waits until you accept a change"
         meaning = "Nothing is lost."
     if problem.code is Cause.STUCK and job.destination and job.destination.format == "postgres":
         meaning += " It probably waits for PostgreSQL, which has not answered its statement."
-    if job.state == "retrying":
+    if job.state == "retrying" and UNSUPPORTED_TABLE not in problem.figures:
         meaning += " It continues by itself when the cause is gone."
     elif job.state == "dead" and job.run.file is None:
         meaning += f" {START_AGAIN}"
@@ -186,6 +194,12 @@ def _state_sentences(job: JobStatus, problem: Problem, is_short: bool) -> tuple[
     elif job.last_error:
         meaning += f' Its last error was "{job.last_error}".'
     return text, meaning
+
+
+def _meaning(problem: Problem) -> str:
+    if UNSUPPORTED_TABLE in problem.figures:
+        return "Another engine has changed the table. No retry or restart helps."
+    return CAUSES[problem.code].meaning
 
 
 def _reason(problem: Problem) -> str:

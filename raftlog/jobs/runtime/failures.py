@@ -96,7 +96,6 @@ STORE_TEXTS: Final = {
     Cause.NOT_WRITABLE: "(permission|access)[ _]?(is )?denied|operation not permitted|"
     "read-only file system|readonly database|unable to open database file|403 forbidden",
     Cause.TABLE_LOCKED: "database is locked",
-    Cause.TABLE_CHANGED: "unsupported table features",
     Cause.LIMIT_REACHED: "too many open files|out of memory|file too large",
     Cause.FILE_MISSING: "no such file|not a directory|no_?such_?bucket|no files found|"
     "object at location .* not found",

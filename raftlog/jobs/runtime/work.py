@@ -180,6 +180,7 @@ class Task:
     fails_if_different: bool = True
     # Like `open`, for an attempt after a decision. Work that needs no decisions lacks it.
     open_with: Callable[[Decisions], AbstractContextManager[Work]] | None = None
+    check_with: Callable[[Decisions], Sequence[str]] | None = None  # The same for `check`.
     service: Service | None = None
     # Renames the tables of a topic, so that a sink fills new ones. It returns where they are now.
     set_aside: Callable[[str], Sequence[str]] | None = None

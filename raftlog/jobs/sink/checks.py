@@ -21,7 +21,8 @@ from raftlog.tables.scan import Scanner, Topic
 
 from .destinations import ANY_TABLE, Tables
 from .options import Options
-from .stores.store import Store
+from .stores.layout import Layout
+from .stores.store import ERRORS_SUFFIX, OTHER_ERRORS_SUFFIX, Store
 
 SAMPLE_RECORDS: Final = 10
 
@@ -61,14 +62,28 @@ def _problems_of(
         schemas.has_schema(topic)
     if problems := [*_capture_problems(client, found, options), *store.problems()]:
         return problems
+    store.advise_refill(options.decisions.job, topic)
     store.load(str(found.id))
     if store.state is not None and store.state.topic_name not in (None, topic):
         return [f"{store.place} has the records of the topic {store.state.topic_name}"]
     if store.state is not None:
         store.check_writable()
+    if store.FORMAT == "delta":
+        _check_bad_records(store, found, options)
     if options.upserts and store.FORMAT == "postgres":
         _check_foreign_keys(store)
     return []
+
+
+def _check_bad_records(main: Store, topic: Topic, options: Options) -> None:
+    """A sink also stops at a feature of its table of bad records. Raises ClientError."""
+    for suffix in (ERRORS_SUFFIX, OTHER_ERRORS_SUFFIX):
+        errors = main.for_errors(suffix)
+        errors.advise_refill(options.decisions.job, topic.name)
+        errors.load(str(topic.id))
+        if errors.state is not None and errors.state.layout == Layout():
+            errors.check_writable()
+            return
 
 
 def _capture_problems(client: TableClient, topic: Topic, options: Options) -> list[str]:

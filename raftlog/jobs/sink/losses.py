@@ -174,11 +174,13 @@ class LossGuard:
         way = output.options.command_for("accept-loss")
         if self._copy:
             advice = (
-                f"{output.way_to_new_table}, or use {way}, "
+                f"{output.store.way_to_new_table}, or use {way}, "
                 f"which empties {output.store.place} and fills it again from the topic"
             )
             return ". ".join(filter(None, [advice, self._copy.table.advice_for_emptying()]))
-        advice = f"{output.way_to_new_table}, or continue with the records that exist with {way}"
+        advice = (
+            f"{output.store.way_to_new_table}, or continue with the records that exist with {way}"
+        )
         if loss.reason is Reason.RECREATED:
             return advice
         return f"{advice}, which moves the rows of lost records to {output.errors.place}"

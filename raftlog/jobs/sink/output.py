@@ -30,7 +30,6 @@ from raftlog.pipeline.positions import Loss
 from raftlog.pipeline.problems import DAMAGED_TABLE
 from raftlog.tables.changes.change import Refusal
 from raftlog.tables.changes.layout import ChangeLayout
-from raftlog.text.shell import shell_command
 
 from .bad_records.errors_table import commit_bad, find_bad_ahead
 from .bad_records.rows import ERRORS, reasons_of
@@ -89,6 +88,7 @@ class Output:
     def _attached(self, store: Store) -> Store:
         store.on_loss = self._report_damage
         store.on_recovery = self.warn
+        store.advise_refill(self.options.decisions.job, self.cursor.topic.name)
         store.find_moves = partial(self.cursor.client.moves_of, self.cursor.topic.name)
         return store
 
@@ -114,18 +114,11 @@ class Output:
         return incident_of(losses, state.offsets, position, *facts)
 
     @property
-    def way_to_new_table(self) -> str:
-        """The start of a sentence that advises to copy the topic into a new table."""
-        job = self.options.decisions.job
-        if job is None or not self.store.can_be_set_aside:
-            return "Choose a new table"
-        command = shell_command("raftlog", "jobs", "refill", names=[job, self.cursor.topic.name])
-        return f"Fill a new table with `{command}`"
-
-    @property
     def _ways_after_loss(self) -> str:
         accept = self.options.command_for("accept-loss")
-        return f"{self.way_to_new_table}, or continue with the records that exist with {accept}"
+        return (
+            f"{self.store.way_to_new_table}, or continue with the records that exist with {accept}"
+        )
 
     def report_loss(self, problem: str, incident: Incident | None = None) -> None:
         """Raise PossibleLoss, or only report a gap if the user has accepted the loss."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import json
 import shutil
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -18,10 +19,13 @@ from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.typedef import Record as Partition
 
 from raftlog import Admin, ClientError, Record
+from raftlog.jobs.runtime.failures import failure_of
 from raftlog.jobs.sink.stores import store as stores
 from raftlog.jobs.sink.stores.delta import DeltaStore
 from raftlog.jobs.sink.stores.layout import Layout
+from raftlog.pipeline.problems import UNSUPPORTED_TABLE, Cause
 from raftlog.testing import Cluster
+from tests.in_process import run_here
 from tests.jobs.sink.sink_runs import before_commit, follow, numbered
 from tests.tables.lakes import Lake
 
@@ -380,6 +384,74 @@ def test_delta_with_column_mapping_needs_its_columns(
         "other": [None, None, 3],
         "at": [{"x": 1, "y": None}, {"x": 2, "y": None}, None],
     }
+
+
+def set_protocol(lake: Lake, *, reader: int, writer: int, feature: str | None = None) -> None:
+    protocol: dict[str, Any] = {"minReaderVersion": reader, "minWriterVersion": writer}
+    if feature is not None:
+        protocol["writerFeatures"] = [feature]
+        if reader == 3:
+            protocol["readerFeatures"] = [feature]
+    commit = lake.path / "_delta_log" / f"{lake.open().version() + 1:020}.json"
+    commit.write_text(json.dumps({"protocol": protocol}))
+
+
+@pytest.mark.parametrize(
+    ("reader", "writer", "feature", "named", "allows_appends"),
+    [
+        (3, 7, "deletionVectors", "deletionVectors", True),
+        (3, 7, "columnMapping", "columnMapping", True),
+        (1, 7, "identityColumns", "IdentityColumns", False),
+        (3, 7, "invented", "invented", False),
+        (1, 8, None, "version 8", False),
+        (4, 8, None, "version 4", False),
+    ],
+)
+@pytest.mark.parametrize("options", [(), ("--upsert",)], ids=["append", "upsert"])
+def test_a_feature_of_delta_is_found_before_a_commit(
+    topic_with: TopicWith,
+    admin: Admin,
+    tmp_path: Path,
+    options: tuple[str, ...],
+    reader: int,
+    writer: int,
+    feature: str | None,
+    named: str,
+    allows_appends: bool,
+) -> None:
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with(Record({"n": 1}, key="a"))
+    lake.sink(topic, *options)
+    set_protocol(lake, reader=reader, writer=writer, feature=feature)
+    store = lake.store()
+
+    def check() -> None:
+        store.load("")
+        store.check_writable()
+
+    if allows_appends and not options:
+        check()
+        admin.produce(topic, numbered(2))
+        assert [each["rows"] for each in lake.sink(topic)] == [1]
+        return
+    with pytest.raises(ClientError, match=f"{named}.*Choose a new table") as refusal:
+        check()
+    failure = failure_of(refusal.value)
+    assert (failure.code, failure.figures) == (Cause.TABLE_CHANGED, {UNSUPPORTED_TABLE: 1})
+
+
+def test_a_check_finds_a_feature_in_the_table_of_bad_records(
+    topic_with: TopicWith, tmp_path: Path
+) -> None:
+    lake = Lake("delta", tmp_path / "orders")
+    topic = topic_with('{"n": 1}', '{"n": 2}', "{broken")
+    lake.notes(topic)
+    set_protocol(lake.errors, reader=1, writer=7, feature="rowTracking")
+    file = tmp_path / "jobs.toml"
+    file.write_text(f'[lake]\nsink = "{topic}"\ndelta = "orders"')
+    refusal = run_here("jobs", "check", str(file), status=1)[0]
+    assert "RowTracking" in refusal
+    assert f"`raftlog jobs refill lake {topic}`" in refusal
 
 
 def test_iceberg_gets_dropped_and_renamed_columns_again(

@@ -58,12 +58,21 @@ from deltalake import (
     WriterProperties,
     write_deltalake,
 )
-from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
+from deltalake.exceptions import (
+    CommitFailedError,
+    DeltaError,
+    DeltaProtocolError,
+    TableNotFoundError,
+)
 from deltalake.fs import DeltaStorageHandler
+from deltalake.table import SUPPORTED_READER_FEATURES
 from deltalake.transaction import AddAction, RemoveAction
 
+from raftlog.client.errors import ClientError
 from raftlog.extras import require_version
 from raftlog.ids import NO_LEADER_EPOCH
+from raftlog.jobs.runtime.failures import explained
+from raftlog.pipeline.problems import Cause
 from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP
 from raftlog.tables.lake_partitions import days_of
 from raftlog.text.pasting import to_paste
@@ -127,6 +136,9 @@ AWKWARD_PATH: Final = re.compile(r"%[0-9a-fA-F]{2}|[][^|\\]")
 EMPTY_COMMIT_S_MAX: Final = 10.0  # An older empty commit was left by a crash.
 POLL_S: Final = 0.01
 USUAL_WRITER_VERSION: Final = 2  # Later versions of the protocol have features that a writer needs.
+WRITER_VERSION_MAX: Final = 7
+UNREADABLE: Final = "Kernel error: Unsupported: "  # The library can't even load such a table.
+CONSTRAINT_PREFIX: Final = "delta.constraints."
 RESTORE: Final = (
     "import deltalake, sys; deltalake.DeltaTable(sys.argv[1]).restore(int(sys.argv[2]))"
 )
@@ -151,7 +163,7 @@ class DeltaStore(LakeStore):
         if self._directory and AWKWARD_PATH.search(root := self._directory.resolve().as_posix()):
             self._address.update(table_uri="opendal+fs:///", storage_options={"opendal.root": root})
         self._table: Any = None
-        self._writable: Any = None  # The last protocol that has passed `check_writable`.
+        self._writable: Any = None  # What has last passed `check_writable`.
         self._file_system: Any = None  # The file system that `_files` used last.
         # The bytes that the rows of small files need in memory, by path. Files never change.
         self._rows_bytes: dict[str, int] = {}
@@ -175,7 +187,9 @@ class DeltaStore(LakeStore):
             self._table = table = DeltaTable(**self._address, version=self._written_version())
         except TableNotFoundError:
             return None
-        except DeltaError:
+        except DeltaError as error:
+            if reason := str(error).partition(UNREADABLE)[2]:
+                raise self._unsupported(f"the sink can't read this table: {reason}") from None
             if self._directory and (damage := describe_damage(self._directory / LOG_DIRECTORY)):
                 raise ValueError(damage) from None
             raise
@@ -306,17 +320,58 @@ class DeltaStore(LakeStore):
         self._table.repair(commit_properties=CommitProperties(max_commit_retries=0))
 
     def check_writable(self) -> None:
-        protocol = self._table.protocol()
-        if protocol.min_writer_version <= USUAL_WRITER_VERSION or protocol == self._writable:
-            return
-        # The library checks the table's features first. It then refuses to write in this mode.
+        assert self.state is not None
+        has_upserts = self.state.layout.changes is not None
         with self._errors():
-            try:
-                write_deltalake(self._table, self._schema().empty_table(), mode="error")
-            except CommitFailedError:
-                raise
-            except DeltaError:
-                self._writable = protocol
+            if has_upserts:
+                self._check_for_upserts()
+            protocol = self._table.protocol()
+            is_usual = protocol.min_writer_version <= USUAL_WRITER_VERSION
+            if is_usual or (protocol, has_upserts) == self._writable:
+                return
+            self._check_writer_features()
+            if has_upserts:
+                self._dataset()
+            self._writable = protocol, has_upserts
+
+    def _check_writer_features(self) -> None:
+        version = self._table.protocol().min_writer_version
+        if version > WRITER_VERSION_MAX:
+            raise self._unsupported(f"the sink can't write version {version} of Delta's protocol")
+        # The library checks the table's features first. It then refuses to write in this mode.
+        try:
+            write_deltalake(self._table, self._schema().empty_table(), mode="error")
+        except CommitFailedError as error:
+            raise self._unsupported(f"the sink can't write this table: {error}") from None
+        except DeltaError:
+            pass
+
+    def _check_for_upserts(self) -> None:
+        """Refuse a table whose files only the library can write."""
+        metadata = self._table.metadata()
+        if self._maps_columns or metadata.partition_columns:
+            raise self._unsupported(
+                "--upsert can't change a table with column mapping or partitions"
+            )
+        # The library checks only the files that it writes itself.
+        for key in metadata.configuration:
+            if key.startswith(CONSTRAINT_PREFIX):
+                name = key.removeprefix(CONSTRAINT_PREFIX)
+                error = ClientError(
+                    f"{self.place}: --upsert can't check the table's constraints, "
+                    f"such as {name}; drop them"
+                )
+                raise explained(error, Cause.TABLE_CHANGED, constraint=name)
+
+    def _dataset(self) -> Any:
+        """Return the files that an upsert reads. With deletion vectors, rows would come back."""
+        try:
+            return self._table.to_pyarrow_dataset()
+        except DeltaProtocolError:
+            # The library's own advice is for the authors of programs.
+            features = set(self._table.protocol().reader_features or ()) - SUPPORTED_READER_FEATURES
+            names = " and ".join(sorted(features))
+            raise self._unsupported(f"--upsert can't read a table with {names}") from None
 
     @property
     def can_be_set_aside(self) -> bool:
@@ -415,10 +470,11 @@ class DeltaStore(LakeStore):
         missing = self._missing(rows.schema)
         if missing and self._maps_columns:
             columns = ", ".join(f"{'.'.join(path)} ({kind})" for path, kind in missing.items())
-            raise ValueError(
-                "the sink can't add columns to a table with column mapping; "
+            error = ClientError(
+                f"{self.place}: the sink can't add columns to a table with column mapping; "
                 f"add these with another engine: {columns}"
             )
+            raise explained(error, Cause.TABLE_CHANGED)
         if state.layout != self.state.layout:  # The next rows add the columns.
             self._set_layout(state)
         else:
@@ -468,7 +524,7 @@ class DeltaStore(LakeStore):
         """
         assert self.state is not None
         if self._maps_columns:
-            raise ValueError("the sink can't rewrite a table with column mapping")
+            raise self._unsupported("the sink can't rewrite a table with column mapping")
         has_new_layout = state.layout != self.state.layout
         if has_new_layout:
             marked = schema.field(OFFSET).with_metadata(
@@ -515,20 +571,13 @@ class DeltaStore(LakeStore):
             self._flush()  # The next commit must not survive a power cut without this one.
 
     def _files(self) -> list[DataFile]:
-        if self._maps_columns or self._table.metadata().partition_columns:
-            raise ValueError("--upsert can't change a table with column mapping or partitions")
-        # The library checks only the files that it writes itself.
-        if any(
-            key.startswith("delta.constraints.") for key in self._table.metadata().configuration
-        ):
-            raise ValueError("--upsert can't check the table's constraints; drop them")
+        self._check_for_upserts()
         schema = self._schema()
 
         def read(fragment: Any, names: Sequence[str] | None) -> pa.Table:
             return fragment.to_table(schema=schema, columns=names)
 
-        # The library refuses this for a table with deletion vectors, whose rows would come back.
-        dataset = self._table.to_pyarrow_dataset()
+        dataset = self._dataset()
         self._file_system = dataset.filesystem
         return [DataFile(each.path, partial(read, each)) for each in dataset.get_fragments()]
 

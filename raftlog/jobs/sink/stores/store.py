@@ -31,13 +31,14 @@ import pyarrow as pa
 from raftlog.client.errors import ClientError
 from raftlog.jobs.runtime.failures import explained
 from raftlog.jobs.runtime.work import PossibleLoss
-from raftlog.pipeline.problems import Cause, Problem
+from raftlog.pipeline.problems import UNSUPPORTED_TABLE, Cause, Problem
 from raftlog.system.files import sync_directory
 from raftlog.tables.changes.change import Refusal
 from raftlog.tables.columns import OFFSET, PARTITION, TIMESTAMP
 from raftlog.tables.lake_partitions import PartitionField
 from raftlog.tables.last_records import LastRecord as LastRecord
 from raftlog.text.passwords import without_passwords
+from raftlog.text.shell import shell_command
 
 from .layout import Layout, Place, leaves_of
 
@@ -173,6 +174,8 @@ class Store(ABC):
         self.on_recovery: Callable[[str], None] | None = None
         # Returns the topics that the topic continues, newest first. It may raise ClientError.
         self.find_moves: Callable[[], Mapping[str, Mapping[int, int]]] = dict
+        # The start of a sentence that advises to copy the topic into a new table.
+        self.way_to_new_table = "Choose a new table"
         self.moved: Moved | None = None  # Set if the last commit was for one of them.
         # True if the state was found in the table's history, which expires.
         self.needs_commit = False
@@ -290,6 +293,12 @@ class Store(ABC):
     @property
     def can_be_set_aside(self) -> bool:
         return True
+
+    def advise_refill(self, job: str | None, topic: str) -> None:
+        """Let the advice in errors name the command for a new table, if this job has one."""
+        if job is not None and self.can_be_set_aside:
+            command = shell_command("raftlog", "jobs", "refill", names=[job, topic])
+            self.way_to_new_table = f"Fill a new table with `{command}`"
 
     def set_aside(self, suffix: str) -> str | None:
         """Add a suffix to the table's name, so that the sink creates a new one. Nothing is deleted.
@@ -537,6 +546,13 @@ class Store(ABC):
             f"{self.place} has other files, such as {file}; "
             f"a new {self.FORMAT} table needs an empty directory"
         )
+
+    def _unsupported(self, reason: str) -> ClientError:
+        error = ClientError(
+            f"{self.place}: {reason}. {self.way_to_new_table}, "
+            "and keep other engines from changing it in this way"
+        )
+        return explained(error, Cause.TABLE_CHANGED, **{UNSUPPORTED_TABLE: 1})
 
     def _foreign(self) -> ClientError:
         return ClientError(
