@@ -25,7 +25,9 @@ from raftlog.pipeline.problems import Cause
 from raftlog.pipeline.reports import JobState, JobStatus
 from raftlog.pipeline.traffic import Traffic
 
+from .checks.jobs import job_findings
 from .diagnosis import jobs_and_diagnosis
+from .facts import Facts
 from .findings import Diagnosis
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -178,9 +180,16 @@ class JobMetrics(Collector):
             "1 for each problem or warning of a job or a queue.",
             labels=("code", "level", "subject"),
         )
+        findings = self._diagnosis.findings
+        subjects = {subject for each in findings for subject in each.subjects}
+        # One finding covers all jobs that a cause has hit, but each job keeps its own code.
+        named = (job for job in self._jobs if f"job {job.name}" in subjects)
+        own = [each for job in named for each in job_findings(Facts(), job)]
+        known = {(each.code, each.subjects) for each in own}
+        others = (each for each in findings if (each.code, each.subjects[:1]) not in known)
         series = (
             (finding.code, finding.level.value, subject)
-            for finding in self._diagnosis.findings
+            for finding in (*own, *others)
             for subject in finding.subjects
         )
         for labels in dict.fromkeys(series):

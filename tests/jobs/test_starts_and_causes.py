@@ -17,6 +17,8 @@ from raftlog.client.errors import Refused
 from raftlog.codes import Code
 from raftlog.doctor.checks.jobs import check_jobs, job_findings
 from raftlog.doctor.facts import Facts
+from raftlog.doctor.findings import Diagnosis
+from raftlog.doctor.metrics import JobMetrics
 from raftlog.jobs.runtime import observed
 from raftlog.jobs.runtime.failures import explained, failure_of
 from raftlog.jobs.runtime.health import Health
@@ -24,6 +26,7 @@ from raftlog.jobs.runtime.paused import Paused
 from raftlog.jobs.runtime.query_syntax import syntax_errors
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.jobs.verify import catching_up
+from raftlog.pipeline.links import Link
 from raftlog.pipeline.problems import Cause, Level, Problem
 from raftlog.pipeline.reports import JobStatus
 from raftlog.pipeline.status import KEY, decode, encode
@@ -130,6 +133,36 @@ def test_one_changed_producer_is_one_finding() -> None:
     first, second = check_jobs(Facts(jobs=jobs))
     assert (first.subjects, second.subjects) == (("job a", "job b"), ("job b",))
     assert "the field y in job a and the field x in job b" in first.meaning
+
+
+def stage(name: str, kind: str, source: str, problem: Problem) -> JobStatus:
+    """Return a job whose target has its name."""
+    links = (Link(source, name),)
+    return replace(JOB, name=name, kind=kind, state="differs", links=links, problems=(problem,))
+
+
+def test_a_wrong_topic_and_the_jobs_after_it_are_one_finding() -> None:
+    reason = "its topic lacks rows"
+    jobs = [
+        stage("lake", "sink", "total", Problem(Cause.INHERITED, "lake", "it follows total")),
+        stage("own", "sql", "shop", Problem(Cause.DIFFERS, "own", "values are missing")),
+        stage("shop", "capture", "public.t", Problem(Cause.DIFFERS, "public.t", reason)),
+        stage("total", "sql", "shop", Problem(Cause.DIFFERS, "total", f"shop differs: {reason}")),
+    ]
+    own, joint = check_jobs(Facts(jobs=jobs))
+    assert (own.subjects, joint.subjects) == (("job own",), ("job shop", "job lake", "job total"))
+    assert [each.command for each in joint.fixes] == ["raftlog docs capture"]
+
+    families = {each.name: each for each in JobMetrics(jobs, Diagnosis((own, joint), ())).collect()}
+    labels = [each.labels for each in families["raftlog_problem"].samples]
+    assert [(each["subject"], each["code"]) for each in labels] == [
+        (f"job {job.name}", job.problems[0].code) for job in jobs
+    ]
+
+
+def test_jobs_in_a_circle_keep_their_findings() -> None:
+    jobs = [stage(one, "sql", other, Problem(Cause.INHERITED, one)) for one, other in ("ab", "ba")]
+    assert len(list(check_jobs(Facts(jobs=jobs)))) == 2
 
 
 def test_tables_that_fail_alike_are_one_finding() -> None:

@@ -103,6 +103,8 @@ def _by_cause(facts: Facts, job: JobStatus, problem: Problem) -> Iterator[Fix]:
             yield Fix(_jobs("snapshot", job.name, subject), "copies the table again")
         case Cause.DIFFERS if job.kind == "sql":
             yield Fix("raftlog docs continuous-sql", "says what to do if a result differs")
+        case Cause.CAPTURE_WARNING if job.kind == "sql":  # `jobs check` would find nothing.
+            yield Fix("raftlog docs sql-reference", "see the tables that inherit")
         case Cause.DIFFERS | Cause.NOT_CAPTURED:
             yield Fix("raftlog docs capture", "says how to correct a copy")
         case Cause.KEYS_SPLIT:

@@ -7,8 +7,10 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from raftlog.grouping import grouped
-from raftlog.pipeline.problems import CAUSES, Cause, Form, Problem, explains_state
+from raftlog.pipeline.kinds import properties_of
+from raftlog.pipeline.problems import CAUSES, Cause, Form, Problem, explains_state, form_of
 from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.verdict import has_stopped
 
 from ..findings import Finding, Level, listed
 
@@ -47,8 +49,73 @@ def _follows_from(problem: Problem, cause: Problem) -> bool:
 
 def one_for_each_cause(cases: Iterable[Case]) -> Iterator[Finding]:
     """Join the findings of all tables and jobs that one cause has hit."""
-    by_cause = grouped((_cause_of(case) or number, case) for number, case in enumerate(cases))
-    return map(_joined, by_cause.values())
+    cases = list(cases)
+    origins = _origins(cases)
+    own = [number for number in range(len(cases)) if number not in origins]
+    by_cause = grouped((_cause_of(cases[number]) or number, number) for number in own)
+    # A later job recovers with the earlier one, so it needs no fixes of its own.
+    followers = grouped((origin, _without_fixes(cases[each])) for each, origin in origins.items())
+    for numbers in by_cause.values():
+        later = (case for number in numbers for case in followers.get(number, ()))
+        yield _joined([*(cases[number] for number in numbers), *later])
+
+
+def _without_fixes(case: Case) -> Case:
+    return case._replace(finding=replace(case.finding, fixes=()))
+
+
+def _origins(cases: Sequence[Case]) -> dict[int, int]:
+    """Map the index of each case that an earlier job has caused to that of the first cause."""
+    by_topic = grouped(
+        (topic, number) for number, case in enumerate(cases) for topic in _spoiled_topics(case)
+    )
+    previous = {}
+    for number, case in enumerate(cases):
+        sources = (link.source for link in case.job.links if link.target == case.problem.subject)
+        # The subject of a sink that lacks a whole table is that table.
+        candidates = (
+            each for name in (*sources, case.problem.subject) for each in by_topic.get(name, ())
+        )
+        found = next((each for each in candidates if _inherits(case, cases[each])), None)
+        if found is not None:
+            previous[number] = found
+
+    origins = {}
+    for number in previous:
+        chain = [number]
+        while chain[-1] in previous and previous[chain[-1]] not in chain:
+            chain.append(previous[chain[-1]])
+        if chain[-1] not in previous:  # Jobs in a circle have no first cause.
+            origins[number] = chain[-1]
+    return origins
+
+
+def _spoiled_topics(case: Case) -> Iterator[str]:
+    """Yield the topics that a problem makes wrong, or the table that has none because of it."""
+    job, problem, _ = case
+    if problem.code is Cause.NOT_CAPTURED:
+        yield problem.subject
+    if properties_of(job.kind).writes_tables:
+        return
+    for link in job.links:
+        is_named = problem.subject in (link.source, link.target)
+        if problem.code is Cause.POSSIBLE_LOSS:
+            is_wrong = has_stopped(job, link) and (is_named or job.kind != "mirror")
+        else:
+            is_wrong = is_named and form_of(problem) is Form.DIFFERENCE
+        if is_wrong:
+            yield link.target
+
+
+def _inherits(case: Case, earlier: Case) -> bool:
+    if case.job.name == earlier.job.name:
+        return False
+    # A query reads the capture's reason in the definition of the topic, and repeats it.
+    reason = earlier.problem.detail
+    is_repeated = bool(reason) and case.problem.detail.endswith(reason)
+    return case.problem.code is Cause.INHERITED or (
+        case.problem.code is Cause.DIFFERS and is_repeated
+    )
 
 
 def _cause_of(case: Case) -> Hashable | None:

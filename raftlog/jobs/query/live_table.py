@@ -140,11 +140,18 @@ class LiveTable:
         rows = self.content.rows.select(names, f"not {self._is_before(starts)}")
         return rows.sort_by(OFFSET)
 
-    def find_problem(self) -> str | None:
-        """Return why the rows differ from their captured table, or which values can't be read."""
+    @property
+    def difference(self) -> str | None:
+        """Why the topic differs from its captured table."""
         # To remove a capture ends the table on purpose, so that is only a warning.
         if (known := self.definition) and known.difference and known.status != "removed":
             return f"{self.topic.name} differs from the table {known.name}: {known.difference}"
+        return None
+
+    def find_problem(self) -> str | None:
+        """Return why the rows differ from their captured table, or which values can't be read."""
+        if self.difference:
+            return self.difference
         bad = self.content.bad_rows()
         count = len(bad)
         self.lacks_values = count > 0

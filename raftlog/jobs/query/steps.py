@@ -200,7 +200,10 @@ class ContinuousQuery:
         gaps += self._windows.gaps.values() if self._windows else []
         gaps += [self._lookup_gap] if self._lookup_gap else []
         problems += [in_result(each, result_id) for each in gaps]
-        problems += self._query.missing_children
+        # A parent differs until its children are captured. Only then can the query read them.
+        tables = self._lookups.tables if self._lookups else ()
+        differing = {table.topic.name for table in tables if table.difference}
+        problems += [each for each in self._query.missing_children if each.subject not in differing]
         awaited = self._view.awaited_table if self._view else None
         notes = [f"it waits for the first record of {awaited}"] if awaited else []
         notes += self._lookups.notes if self._lookups else []

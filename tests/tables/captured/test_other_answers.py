@@ -187,6 +187,9 @@ def test_a_parent_without_its_children_is_a_warning(pipeline: Pipeline) -> None:
         "CREATE TABLE monday (PRIMARY KEY (id)) INHERITS (may)",
         "INSERT INTO may VALUES (1); INSERT INTO monday VALUES (2)",
     )
+    pipeline.capture("public.logs")
+    pipeline.command("sql", text, *tables, *into, status=1)
+    assert [each.code for each in job_of(pipeline, name).problems] == ["copy-differs"]
     pipeline.capture("public.*")
     assert "inherit" in pipeline.command("sql", text, *tables)
     warning = pipeline.command("sql", text, *tables, *into)
