@@ -2,13 +2,13 @@
 
 Producers choose the timestamps of their records, and one look shows no trend. So the process that
 sees a reader all the time measures its delay: a job's runtime, an ordered worker, or the leader of
-a queue's partition.
+a queue's partition. A job's next process continues from the `Look`s and `Span`s of the last one.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -39,7 +39,7 @@ class Delay:
         return self.is_late(interval_s) and self.growing_s >= GROWING_S
 
 
-class _Look(NamedTuple):
+class Look(NamedTuple):
     time_s: float
     age_s: float
     record_count: int | None
@@ -52,15 +52,30 @@ class Trend:
     """
 
     def __init__(self) -> None:
-        self._first = _Look(0, 0, None)  # The look at which the growth began.
-        self._looks: deque[_Look] = deque()
+        self._first = Look(0, 0, None)  # The look at which the growth began.
+        self._looks: deque[Look] = deque()
+        self.has_only_grown = True  # Since its first look.
+
+    @property
+    def looks(self) -> tuple[Look, ...]:
+        """The look at which the growth began, and then the recent ones."""
+        return (self._first, *self._looks) if self._looks else ()
+
+    def continue_from(self, looks: Sequence[Look], *, now_s: float) -> None:
+        """Take the `looks` of another trend. The time without a look does not count as growth."""
+        self._looks.clear()
+        if looks:
+            gap_s = max(now_s - looks[-1].time_s - DELAY_LOOK_S, 0)
+            self._first, *recent = (each._replace(time_s=each.time_s + gap_s) for each in looks)
+            self._looks.extend(recent)
 
     def delay(self, age_s: float, record_count: int | None, *, now_s: float) -> Delay:
         """Note a look. `record_count` is the size of the backlog, if that is known."""
-        look = _Look(now_s, age_s, record_count)
+        look = Look(now_s, age_s, record_count)
         while self._looks and now_s - self._looks[0].time_s > COMPARED_SHARE * GROWING_S:
             self._looks.popleft()
         if not self._looks or self._is_low(look):
+            self.has_only_grown &= not self._looks
             self._first = look
             self._looks.clear()
         # The memory must not depend on how often somebody asks.
@@ -70,7 +85,7 @@ class Trend:
         has_grown = age_s - self._first.age_s > LATE_AFTER_S
         return Delay(age_s, now_s - self._first.time_s if has_grown else 0)
 
-    def _is_low(self, look: _Look) -> bool:
+    def _is_low(self, look: Look) -> bool:
         if look.age_s <= min(each.age_s for each in self._looks):
             return True
         counts = [each.record_count for each in self._looks if each.record_count is not None]
@@ -84,22 +99,52 @@ class _Arrival(NamedTuple):
     time_s: float
 
 
+class Span(NamedTuple):
+    """The due records of a partition have arrived from `first_s` to `last_s`."""
+
+    start: int
+    end: int
+    first_s: float
+    last_s: float
+
+    def arrival_s(self, offset: int) -> float:
+        """Estimate when a record before `end` has arrived, as if all had come evenly."""
+        if offset <= self.start:
+            return self.first_s
+        share = (offset - self.start) / (self.end - self.start)
+        return self.first_s + share * (self.last_s - self.first_s)
+
+
 class DelayMeter(Generic[K]):
     """Measures a delay from offsets alone. A record's age counts from the first look at it."""
 
     def __init__(self) -> None:
+        self.trend = Trend()
+        self.spans: dict[K, Span] = {}  # As of the last look.
+        self.earlier_spans: Mapping[K, Span] = {}  # What the last process had seen.
         self._arrivals: dict[K, deque[_Arrival]] = {}
-        self._trend = Trend()
 
     def delay(self, due: Mapping[K, range], *, now_s: float) -> Delay:
         """Note a look. `due` has the offsets that wait in each partition."""
         self._arrivals = {key: self._arrivals.get(key, deque()) for key in due if due[key]}
-        ages_s = [_age_s(arrivals, due[key], now_s) for key, arrivals in self._arrivals.items()]
-        return self._trend.delay(max(ages_s, default=0), sum(map(len, due.values())), now_s=now_s)
+        self.earlier_spans = {
+            key: span
+            for key, span in self.earlier_spans.items()
+            if due.get(key) and due[key].start < span.end
+        }
+        self.spans = {key: self._span(key, due[key], now_s) for key in self._arrivals}
+        age_s = max((now_s - each.first_s for each in self.spans.values()), default=0)
+        return self.trend.delay(age_s, sum(map(len, due.values())), now_s=now_s)
+
+    def _span(self, key: K, due: range, now_s: float) -> Span:
+        first_s = _first_arrival_s(self._arrivals[key], due, now_s)
+        if earlier := self.earlier_spans.get(key):
+            first_s = min(first_s, earlier.arrival_s(due.start))
+        return Span(due.start, due.stop, first_s, now_s)
 
 
-def _age_s(arrivals: deque[_Arrival], due: range, now_s: float) -> float:
-    """Update the arrivals of one partition, and return the age of its first due record."""
+def _first_arrival_s(arrivals: deque[_Arrival], due: range, now_s: float) -> float:
+    """Update the arrivals of one partition, and return that of its first due record."""
     while arrivals and arrivals[0].end <= due.start:
         arrivals.popleft()
     if not arrivals:
@@ -108,4 +153,4 @@ def _age_s(arrivals: deque[_Arrival], due: range, now_s: float) -> float:
     last = arrivals[-1]
     if due.stop > last.end and now_s - last.time_s >= AGE_PRECISION * age_s:
         arrivals.append(_Arrival(due.stop, now_s))
-    return age_s
+    return arrivals[0].time_s

@@ -84,3 +84,10 @@ def test_a_steady_delay_is_only_late(seed: int) -> None:
         delay = trend.delay(rng.uniform(600, 660), None, now_s=time_s)
         assert delay.is_late()
         assert not delay.is_falling_behind()
+
+
+def test_a_new_low_ends_the_growth_since_the_first_look() -> None:
+    trend = Trend()
+    for time_s, count, has_only_grown in ((0, 50, True), (10, 60, True), (20, 40, False)):
+        trend.delay(time_s, count, now_s=time_s)
+        assert trend.has_only_grown == has_only_grown

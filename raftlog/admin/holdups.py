@@ -36,11 +36,16 @@ class Presence(IntEnum):
     HANGING = 3  # See `is_unusually_long`.
     TERMINATED = 4  # It has ended cleanly, but another worker is meant to follow.
     BEHIND = 5  # See `Delay.is_falling_behind`.
+    TERMINATED_BEHIND = 6  # Both, so that the next worker keeps the warning.
 
     @property
     def has_left(self) -> bool:
         """True if no record of the partition can have been running when this was last stored."""
-        return self in (Presence.LEFT, Presence.TERMINATED)
+        return self in (Presence.LEFT, Presence.TERMINATED, Presence.TERMINATED_BEHIND)
+
+    @property
+    def was_behind(self) -> bool:
+        return self in (Presence.BEHIND, Presence.TERMINATED_BEHIND)
 
 
 class Holdup(NamedTuple):
@@ -65,7 +70,7 @@ class Holdup(NamedTuple):
     @classmethod
     def parse(cls, metadata: str) -> Holdup | None:
         """Return None for the commit of another client."""
-        found = re.fullmatch(rf"{MARK} (0{{0,5}})(\d{{1,18}}) (.*?)(?:{DETAILS})?", metadata)
+        found = re.fullmatch(rf"{MARK} (0{{0,6}})(\d{{1,18}}) (.*?)(?:{DETAILS})?", metadata)
         if found is None:
             return None
         zeros, failures, problem, *details = found.groups(default="0")

@@ -36,7 +36,7 @@ def with_delay(job: JobStatus, own: JobEvidence, now_ms: int) -> JobStatus:
     if job.state not in WORKING_STATES:  # The reason for its state explains the delay.
         return job
     waited = f"its oldest record has waited for {duration_text(delay.age_s)}"
-    if not delay.is_falling_behind(job.run.interval_s) or _is_preparing(job, own):
+    if not falls_behind(own.report, delay):
         throttle = job.run.throttle
         return with_notes(job, f"{waited}; {throttle.reason}" if throttle else waited)
     detail = f"{waited}, and that has kept growing for {duration_text(delay.growing_s)}"
@@ -61,10 +61,16 @@ def _present_delay(job: JobStatus, own: JobEvidence, now_ms: int) -> Delay | Non
     return Delay(down_s)
 
 
-def _is_preparing(job: JobStatus, own: JobEvidence) -> bool:
+def falls_behind(report: JobStatus, delay: Delay) -> bool:
+    """A new process also prepares its first result, but that ends no warning."""
+    is_excused = _is_preparing(report) and report.run.history.behind is None
+    return delay.is_falling_behind(report.run.interval_s) and not is_excused
+
+
+def _is_preparing(report: JobStatus) -> bool:
     """True while the first result is not committed. Until then, a shrinking backlog can't show."""
-    own_lag_s = own.report.lag_s or 0  # It is unknown until the work has caught up once.
-    return bool(job.run.busy_sources) and not Delay(own_lag_s).is_late(job.run.interval_s)
+    own_lag_s = report.lag_s or 0  # It is unknown until the work has caught up once.
+    return bool(report.run.busy_sources) and not Delay(own_lag_s).is_late(report.run.interval_s)
 
 
 def _unread(job: JobStatus, delay: Delay) -> Problem:

@@ -9,7 +9,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
-from raftlog.lateness import Delay
+from raftlog.lateness import Delay, Look, Span
 
 from .bad_records import BadTable
 from .kinds import JobKind
@@ -53,6 +53,15 @@ class Wait:
     is_held: bool  # True if an open transaction keeps all readers from going on.
     waited_s: Seconds
     still_s: Seconds
+
+
+@dataclass(frozen=True, kw_only=True)
+class DelayHistory:
+    """What the next process needs to measure the delay on. Times are on the job's wall clock."""
+
+    looks: tuple[Look, ...] = ()
+    spans: tuple[tuple[str, int, Span], ...] = ()  # Each after its topic and its partition.
+    behind: Delay | None = None  # The last delay, if it meant that the job falls behind.
 
 
 @dataclass(frozen=True, kw_only=True, order=True)
@@ -124,6 +133,7 @@ class Run:
     topics: tuple[str, ...] = ()
     waits: tuple[Wait, ...] | None = None  # None if the runtime has not looked.
     delay: Delay | None = None  # None if it is not known. The verdict brings it up to date.
+    history: DelayHistory = DelayHistory()
     throttle: Throttle | None = None
     busy_sources: tuple[str, ...] = ()  # See `WorkReport` for these three.
     ended_sources: tuple[str, ...] = ()

@@ -3,6 +3,9 @@
 One look at a cluster can't tell that, because producers choose the timestamps of their records. So
 the runtime compares the committed offsets with the ends of the logs before each report. It does not
 ask the work, which may hang or be wrong.
+
+A restart makes no record younger. So each report has a history, from which the next process
+continues.
 """
 
 from __future__ import annotations
@@ -18,14 +21,16 @@ from raftlog.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.ids import Offset, TopicPartition
-from raftlog.lateness import DelayMeter, Trend
+from raftlog.lateness import LATE_AFTER_S, DelayMeter, Look
 
 from .backlogs import backlogs_of
+from .delays import falls_behind
 from .kinds import properties_of
 from .positions import Backlog
-from .reports import LIVE_STATES, JobStatus, Run, Wait
+from .reports import LIVE_STATES, DelayHistory, JobStatus, Run, Wait
 
 WAITS_MAX: Final = 500  # A report must fit into a record. It has the longest waits.
+SPANS_MAX: Final = 50  # The history has the partitions with the oldest records.
 
 
 class WaitWatch:
@@ -35,21 +40,72 @@ class WaitWatch:
         self._brokers = brokers
         self._clock = WaitClock()
         self._meter = DelayMeter[TopicPartition]()
-        self._trend = Trend()  # For a source outside the cluster.
+        self._history = DelayHistory()
+        self._earlier_looks: tuple[Look, ...] = ()  # Those of the last process, until a new one.
+        self._clock_offset_s = round(time.time() - time.monotonic())
         # A sink has no offsets at the start of each attempt. That must not count as a move.
         self._table_offsets: dict[str, Mapping[int, Offset]] = {}
 
+    def continue_from(self, history: DelayHistory) -> None:
+        """Take the history of the job's last report, unless this watch has its own."""
+        if self._history.looks or not history.looks:
+            return
+        self._history = history
+        self._earlier_looks = history.looks
+        self._meter.earlier_spans = {
+            TopicPartition(topic, partition): span for topic, partition, span in history.spans
+        }
+        # The clock of another machine may be ahead.
+        self._clock_offset_s += max(round(history.looks[-1].time_s - self._now_s()), 0)
+
+    def note_pause(self) -> None:
+        """The backlog of a pause is intended, so the growth begins again after it."""
+        self._history = DelayHistory()
+        self._earlier_looks = ()
+        self._meter.trend.continue_from((), now_s=self._now_s())
+
     def observed(self, job: JobStatus) -> JobStatus:
         """Return the report with its waits and its delay, as far as they are known."""
+        if job.state == "ended" and not job.run.is_terminated:
+            return job
+        job = replace(job, run=replace(job.run, history=self._history))
         if job.state not in LIVE_STATES:
             return job
+        run = self._measured(job)
+        if run.delay is None:
+            # Only a look ends the warning of the last process.
+            delay = self._history.behind if self._earlier_looks else None
+            return replace(job, run=replace(run, delay=delay))
+        oldest = sorted(self._meter.spans.items(), key=lambda each: each[1].first_s)[:SPANS_MAX]
+        self._history = DelayHistory(
+            looks=self._meter.trend.looks,
+            spans=tuple((*key, span) for key, span in oldest),
+            behind=run.delay if falls_behind(job, run.delay) else None,
+        )
+        return replace(job, run=replace(run, history=self._history))
+
+    def _measured(self, job: JobStatus) -> Run:
         if topics := {link.source for link in job.links if link.group is not None}:
             with suppress(ClientError):
-                return replace(job, run=self._look(job, topics))
+                return self._look(job, topics)
         elif job.lag_s is not None:  # Only the work sees a source outside the cluster.
-            delay = self._trend.delay(job.lag_s, job.lag_records, now_s=time.monotonic())
-            return replace(job, run=replace(job.run, delay=delay))
-        return job
+            delay = self._meter.trend.delay(job.lag_s, job.lag_records, now_s=self._begin_look())
+            return replace(job.run, delay=delay)
+        return job.run
+
+    def _now_s(self) -> float:
+        """Return the time of the wall clock, without its jumps."""
+        return round(time.monotonic() + self._clock_offset_s, 1)
+
+    def _begin_look(self) -> float:
+        """Return the time of a look. The first one continues the trend of the last process."""
+        now_s = self._now_s()
+        looks = self._earlier_looks
+        self._earlier_looks = ()
+        # The backlog of a long absence says nothing about the speed of a job that was in time.
+        if looks and (self._history.behind or now_s - looks[-1].time_s <= LATE_AFTER_S):
+            self._meter.trend.continue_from(looks, now_s=now_s)
+        return now_s
 
     def _look(self, job: JobStatus, topics: set[str]) -> Run:
         brokers = self._brokers
@@ -66,7 +122,7 @@ class WaitWatch:
             for key, backlog in backlogs.items()
             if backlog.is_readable and key.topic not in job.run.ended_sources
         }
-        now_s = time.monotonic()
+        now_s = self._begin_look()
         return replace(
             job.run,
             waits=self._clock.waits(offsets, backlogs, now_s=now_s),

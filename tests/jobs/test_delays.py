@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from unittest.mock import Mock
 
 import pytest
 
 from raftlog import Admin, Record
 from raftlog.client.brokers import Brokers
+from raftlog.jobs.runtime.job_file import Job
+from raftlog.jobs.runtime.observed import Observed
+from raftlog.jobs.runtime.runner import Reporter
+from raftlog.jobs.runtime.work import Task, WorkReport
 from raftlog.lateness import Delay
 from raftlog.pipeline import waits
 from raftlog.pipeline.links import Link
 from raftlog.pipeline.reports import JobStatus
+from raftlog.pipeline.status import read_status
 from raftlog.testing import Cluster
 
 
@@ -40,3 +46,26 @@ def test_a_sink_that_commits_one_record_a_minute(
             )
             found = watch.observed(job).run.delay
     assert found == delay
+
+
+@pytest.mark.parametrize(("work_id", "growing_s"), [("same", 360), ("other", 0)])
+def test_the_next_process_continues_the_stored_delay(
+    brokers: Brokers, monkeypatch: pytest.MonkeyPatch, work_id: str, growing_s: int
+) -> None:
+    job = Job(f"late-{work_id}", "mirror", {})
+    clock = Mock(time=lambda: clock.monotonic())
+    monkeypatch.setattr(waits, "time", clock)
+
+    def run_process(work_id: str, times_s: Sequence[int]) -> None:
+        clock.monotonic.return_value = times_s[0]
+        task = Task(brokers.session, open=Mock(), check=list, work_id=work_id)
+        reporter = Reporter(job, brokers, None, print, task)
+        turn = Observed()
+        for time_s in times_s:
+            clock.monotonic.return_value = time_s
+            turn.note(WorkReport(copied_count=time_s, lag_records=time_s + 1, lag_s=time_s))
+            reporter.write(turn)
+
+    run_process("same", [0, 175, 350])
+    run_process(work_id, [360])
+    assert read_status(brokers, job.name).run.delay == Delay(360, growing_s)

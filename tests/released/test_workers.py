@@ -93,6 +93,7 @@ def test_the_zeros_of_a_commit_tell_the_presence():
 def test_more_zeros_tell_an_unintended_end_and_a_growing_backlog():
     assert Holdup.parse("raftlog work 1 00000 ") == Holdup(presence=Presence.TERMINATED)
     assert Holdup.parse("raftlog work 1 000000 ") == Holdup(presence=Presence.BEHIND)
+    assert Holdup.parse("raftlog work 1 0000000 ") == Holdup(presence=Presence.TERMINATED_BEHIND)
 
 
 def test_the_first_words_of_a_problem_tell_that_the_worker_died():

@@ -231,6 +231,13 @@ def test_a_slow_worker_falls_behind(
     service.send("a")
     with service.running(lambda _: is_fast.wait(0.5), ordered=ordered):
         eventually(is_named)
+    # From here on, only the last worker's growth can be the reason for the warning.
+    monkeypatch.setattr("raftlog.lateness.LATE_AFTER_S", 600 if ordered else 0.5)
+    monkeypatch.setattr("raftlog.workers.ordered.worker.DELAY_LOOK_S", 600)
+    has_begun = threading.Event()
+    with service.running(lambda _: has_begun.set() or is_fast.wait(0.5), ordered=ordered):
+        eventually(has_begun.is_set)
+        eventually(is_named)
         is_fast.set()
         eventually(lambda: not service.findings())
 

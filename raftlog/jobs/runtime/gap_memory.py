@@ -31,8 +31,8 @@ class GapMemory:
             return True
         return status.run.instance is not None and time.monotonic() > self._recalled_s + RECALL_S
 
-    def recall(self, brokers: Brokers, name: str, status: JobStatus) -> None:
-        """Take over the gaps of the stored report. Raises ClientError if waiting may help."""
+    def recall(self, brokers: Brokers, name: str, status: JobStatus) -> JobStatus | None:
+        """Return the stored report, and take its gaps. Raises ClientError if waiting may help."""
         try:
             last = stored_status(brokers, name)
         except (ClientError, RaftlogError) as error:
@@ -42,6 +42,7 @@ class GapMemory:
         if last and (last.kind, last.destination) == (status.kind, status.destination):
             self.gaps = tuple(lacking_gaps((), [*last.problems, *self.gaps]))
         self._recalled_s = time.monotonic()
+        return last
 
     def keep(self, status: JobStatus) -> None:
         self.gaps = tuple(gaps_in(status.problems))

@@ -444,10 +444,11 @@ class Reporter:
             self._log_change(status)
         try:
             if isinstance(worker, Paused):
+                self._waits.note_pause()
                 worker.recall(self._brokers, status.name)
                 self._writer.write(self.status(worker), keeps_links=True)
             else:
-                self._store(self._with_stored_gaps(status, worker))
+                self._store(self._recalled(status, worker))
             self.is_failing = False
         except (ClientError, RaftlogError) as error:
             if not self.is_failing:
@@ -455,13 +456,15 @@ class Reporter:
             self.is_failing = True
         self._written_s = time.monotonic()
 
-    def _with_stored_gaps(self, status: JobStatus, worker: Observed) -> JobStatus:
-        """Add the gaps of the report that this one replaces. Raises ClientError, RaftlogError."""
+    def _recalled(self, status: JobStatus, worker: Observed) -> JobStatus:
+        """Continue the stored report's gaps and delay. Raises ClientError, RaftlogError."""
         self._gaps.keep(status)
         if self._inbox is not None and self._inbox.own.is_denied:  # It may not read its reports.
             return status
         if self._gaps.is_due(status) and (name := self._stored_name(status)) is not None:
-            self._gaps.recall(self._brokers, name, status)
+            last = self._gaps.recall(self._brokers, name, status)
+            if last is not None and last.run.work_id == status.run.work_id:
+                self._waits.continue_from(last.run.history)
             if self._gaps.gaps:
                 self._read_dismissals(status)
                 status = self._written = self.status(worker)

@@ -98,6 +98,7 @@ class OrderedWorker:
         self._meter = DelayMeter[TopicPartition]()
         self._delay_due_s = 0.0
         self._is_behind = False
+        self._began_behind = False  # True if the meter began when it took over such a partition.
 
     def run(self, should_stop: Callable[[], bool], is_intended: Callable[[], bool]) -> None:
         """Work until told to stop. Raises ClientError, after the running records have ended."""
@@ -112,7 +113,10 @@ class OrderedWorker:
                 self._finish(is_clean=False)
                 raise
             if not (self._is_empty or is_intended()):
-                self._last_presence = Presence.TERMINATED
+                is_behind = self._is_behind
+                self._last_presence = (
+                    Presence.TERMINATED_BEHIND if is_behind else Presence.TERMINATED
+                )
             self._finish(is_clean=True)
 
     def _finish(self, *, is_clean: bool) -> None:
@@ -279,7 +283,16 @@ class OrderedWorker:
             ends = known_offsets(self._brokers, keys, LATEST, is_committed=True) if keys else {}
             # The first record may be running, and the last offset may be a transaction's marker.
             due = {key: range(starts[key] + 1, end - 1) for key, end in ends.items()}
-            self._is_behind = self._meter.delay(due, now_s=monotonic_s()).is_falling_behind()
+            delay = self._meter.delay(due, now_s=monotonic_s())
+            is_still_behind = self._began_behind and self._meter.trend.has_only_grown
+            self._is_behind = is_still_behind or delay.is_falling_behind()
+
+    def _take_over_delay(self) -> None:
+        """A restart repairs nothing, so the last worker's warning holds until a new low."""
+        self._is_behind = True
+        self._began_behind = True
+        self._meter = DelayMeter()
+        self._delay_due_s = monotonic_s() + DELAY_LOOK_S  # A look needs the first records.
 
     def _may_run(self, partition: Partition) -> bool:
         return (
@@ -417,6 +430,8 @@ class OrderedWorker:
                     should_stop=self._should_stop,
                 )
                 self._skips_due_s = 0.0
+                if partition.holdup.presence.was_behind:
+                    self._take_over_delay()
                 if partition.is_suspect:
                     place = f"{key}@{partition.position[0]}"
                     logger.warning("job %s may kill workers: %s", place, partition.holdup.problem)
