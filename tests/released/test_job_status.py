@@ -6,7 +6,7 @@ No job wrote the dismissal or the reports from 0.6 on, which together have a val
 from pathlib import Path
 
 from raftlog.jobs.runtime.work import work_id_of
-from raftlog.lateness import Delay
+from raftlog.lateness import Delay, Look, Span
 from raftlog.pipeline.bad_records import BadTable, Mark, table_id_of
 from raftlog.pipeline.dismissals import _marks_in
 from raftlog.pipeline.open_gaps import as_gap, gaps_in, lacking_gaps, mark_of
@@ -156,6 +156,14 @@ def test_a_growing_backlog_and_refused_requests_are_read():
     assert (behind.code, behind.figures) == (Cause.FALLS_BEHIND, {"records": 9, "waited_s": 400})
     (refused,) = status_of("0.7-control", "web").problems
     assert (refused.code, refused.figures) == (Cause.SOME_REFUSED, {"requests": 6, "status": 413})
+
+
+def test_the_history_of_a_delay_is_read():
+    assert not status_of("0.6", "lake").run.history.looks
+    history = status_of("0.7-control", "restarted").run.history
+    assert history.looks == (Look(1700000000, 90.5, 3), Look(1700000310, 400.5, 9))
+    assert history.spans == (("orders", 0, Span(7, 16, 1699999909.5, 1700000310)),)
+    assert history.behind == Delay(400.5, 310)
 
 
 def test_the_gaps_of_a_query_and_of_a_sink_are_read():
