@@ -319,6 +319,7 @@ QUIET = (
 )
 # Conditions that random nesting seldom reaches.
 EQUAL = (
+    "(extract(year from day) * 0 + 0.3) < weight",
     "coalesce(nullif(code, code), 'paid') = coalesce(code, code)",
     "least(code, 'paid') in (greatest(code, 'paid'), coalesce(code, code2))",
     "local + greatest(interval '1 month', interval '900 hours') > local + interval '32 days'",

@@ -39,14 +39,17 @@ def common_number(meanings: Sequence[Meaning]) -> Meaning:
 
 def compare_reals(editor: Editor, values: Sequence[Value]) -> None:
     """PostgreSQL widens a `real` to compare it with other numbers, so its 0.1 is above 0.1."""
-    if any(
-        each.meaning.name in ("numeric", "double") or constant_of(each.node, "NUMERIC")
-        for each in values
-        if not each.meaning.is_real
-    ):
+    if any(_may_have_fraction(each) for each in values if not each.meaning.is_real):
         for value in values:
             if value.meaning.is_real:
                 editor.wrap(value, "_0::float::double")
+
+
+def _may_have_fraction(number: Value) -> bool:
+    meaning = number.meaning
+    if not meaning.name and meaning.size:  # Such as a date's part times 0.1.
+        return True
+    return meaning.name in ("numeric", "double") or bool(constant_of(number.node, "NUMERIC"))
 
 
 def stays_real(meanings: Sequence[Meaning]) -> bool:
