@@ -20,7 +20,7 @@ from collections.abc import (
 )
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     EARLIEST_LOCAL_TIMESTAMP_MS,
     EARLIEST_TIMESTAMP_MS,
     LATEST_TIMESTAMP_MS,

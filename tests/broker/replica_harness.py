@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget
+from raftlog.broker.replication.partitions.read_types import Fetched, FetchLimits, FetchTarget
 from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.transactions.shared_requests import GatheredRequests
 from raftlog.broker.transactions.verification import (

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 from replica_harness import CONSUMER, T0, batch, follower, one_broker, target
 
-from raftlog.broker.replication.partitions.reads import FetchLimits
+from raftlog.broker.replication.partitions.read_types import FetchLimits
 from raftlog.errors import KafkaStorageError
 
 BATCH = batch("x" * 20_000)

@@ -17,7 +17,7 @@ import pytest
 from replica_harness import T0, Broker, Controller, batch, brokers, one_broker
 
 from raftlog.broker.replication.follower.followed_partition import FollowedPartition, StartsInBatch
-from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget
+from raftlog.broker.replication.partitions.read_types import FetchLimits, FetchTarget
 from raftlog.errors import (
     CorruptMessage,
     ErrorCode,

@@ -20,7 +20,7 @@ from replica_harness import (
     values_of,
 )
 
-from raftlog.broker.replication.partitions.reads import FetchLimits, Isolation
+from raftlog.broker.replication.partitions.read_types import FetchLimits, Isolation
 from raftlog.core.metadata import records as r
 from raftlog.errors import (
     ErrorCode,

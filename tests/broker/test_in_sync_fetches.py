@@ -13,7 +13,7 @@ import pytest
 from replica_harness import T0, TOPIC_ID, Broker, Controller, batch, brokers, values_of
 
 from raftlog.broker.replication.partitions import purgatory
-from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget
+from raftlog.broker.replication.partitions.read_types import FetchLimits, FetchTarget
 from raftlog.core.metadata import records as r
 from raftlog.core.replication.fetch_sessions import PARTITIONS_PER_FETCH_MAX
 from raftlog.errors import ApiError

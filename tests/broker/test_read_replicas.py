@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from replica_harness import T0, TOPIC_ID, Broker, batch, brokers, values_of
 from test_sessions import Fetcher
 
-from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget
+from raftlog.broker.replication.partitions.read_types import Fetched, FetchLimits, FetchTarget
 from raftlog.config.node import LEADER_SELECTOR, RACK_AWARE_SELECTOR
 from raftlog.errors import ErrorCode
 from raftlog.ids import NO_NODE

@@ -12,7 +12,7 @@ from replica_harness import T0, TOPIC_ID, Broker, batch, brokers
 
 from raftlog.broker.replication.follower import leader_fetcher
 from raftlog.broker.replication.leader.fetch_requests import FetchRequests
-from raftlog.broker.replication.partitions.reads import FetchLimits, SessionRequest
+from raftlog.broker.replication.partitions.read_types import FetchLimits, SessionRequest
 from raftlog.core.metadata import records as r
 from raftlog.core.replication import fetch_sessions
 from raftlog.errors import NotLeaderOrFollower

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from replica_harness import TOPIC_ID, Broker, Controller, batch, brokers, values_of
 
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     FetchLimits,
     FetchTarget,
     SessionRequest,

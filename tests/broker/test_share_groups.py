@@ -11,7 +11,7 @@ import pytest
 from replica_harness import T0, batch
 from share_harness import KEY, PLACE, REJECT, RELEASE, World, with_world
 
-from raftlog.broker.replication.partitions.reads import Fetched
+from raftlog.broker.replication.partitions.read_types import Fetched
 from raftlog.broker.sharing import config
 from raftlog.broker.sharing.config import ShareConfig, ShareConfigs
 from raftlog.broker.sharing.opened_batches import OpenedBatches

@@ -11,7 +11,12 @@ import pathlib
 import pytest
 from replica_harness import T0, Broker, batch, brokers, one_broker
 
-from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget, Isolation
+from raftlog.broker.replication.partitions.read_types import (
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    Isolation,
+)
 from raftlog.core.log.producers import EndMarker
 from raftlog.errors import (
     InvalidProducerEpoch,

@@ -35,7 +35,7 @@ from replica_harness import (
 from test_sessions import Fetcher
 from test_transactional_appends import write
 
-from raftlog.broker.replication.partitions.reads import Isolation
+from raftlog.broker.replication.partitions.read_types import Isolation
 from raftlog.core.metadata import records as r
 from raftlog.environment import FileRange, Space
 from raftlog.errors import FilesHeld

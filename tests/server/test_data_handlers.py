@@ -15,7 +15,7 @@ from asking import router_of
 from raftlog.broker.cluster.producer_churn import ProducerChurn
 from raftlog.broker.cluster.producer_ids import ProducerIds
 from raftlog.broker.replication.batch_validator import BatchValidator
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     EpochEnd,
     Fetched,
     FetchLimits,

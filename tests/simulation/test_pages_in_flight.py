@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.partitions.reads import FetchLimits, FetchTarget
+from raftlog.broker.replication.partitions.read_types import FetchLimits, FetchTarget
 from raftlog.ids import GROUP_METADATA_TOPIC
 from raftlog.network.connection import ServerConnection
 from raftlog.storage.reads import zero_copy

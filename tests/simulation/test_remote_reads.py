@@ -15,7 +15,7 @@ from raftlog.broker.archive.cache import LOADS_MAX
 from raftlog.broker.archive.segment_objects import READING, SegmentObjects
 from raftlog.broker.replication.leader import archive_fetches
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     Fetched,
     FetchLimits,
     FetchTarget,

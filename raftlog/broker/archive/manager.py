@@ -49,7 +49,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.coordinators.groups import GroupCoordinators
 from raftlog.broker.coordinators.transactions import TransactionCoordinators
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.partitions.reads import EARLIEST_LOCAL_TIMESTAMP_MS
+from raftlog.broker.replication.partitions.read_types import EARLIEST_LOCAL_TIMESTAMP_MS
 from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.config.node import Settings
 from raftlog.core.archive.catalog import Catalog

@@ -21,7 +21,10 @@ from raftlog.broker.archive.unexpected import UnexpectedErrors
 from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.broker_channels import BrokerChannels
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.partitions.reads import EARLIEST_TIMESTAMP_MS, LATEST_TIMESTAMP_MS
+from raftlog.broker.replication.partitions.read_types import (
+    EARLIEST_TIMESTAMP_MS,
+    LATEST_TIMESTAMP_MS,
+)
 from raftlog.core.archive import records
 from raftlog.core.archive.catalog import Catalog, Position
 from raftlog.core.archive.segments import ArchiveName

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.partition_progress import is_excluded
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.partitions.reads import LATEST_TIMESTAMP_MS
+from raftlog.broker.replication.partitions.read_types import LATEST_TIMESTAMP_MS
 from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.metadata.entities import Topic
 from raftlog.errors import RaftlogError, StoreError

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from raftlog.broker.archive.archive import Archive
 from raftlog.broker.archive.checks import KEYS_PER_SLICE, sizes_below
-from raftlog.broker.replication.partitions.reads import LATEST_TIMESTAMP_MS
+from raftlog.broker.replication.partitions.read_types import LATEST_TIMESTAMP_MS
 from raftlog.core.archive.objects import LOG, MANIFEST, Manifest, key_of, topic_folder
 from raftlog.core.archive.owners import NOT_FOUND, may_take_back, tokens_of
 from raftlog.core.archive.segments import ArchiveName, RemoteSegment

@@ -15,7 +15,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.broker.coordinators.partition import Decide
 from raftlog.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.broker.coordinators.share_state_client import REQUEST_TIMEOUT_MS, ShareStateClient
-from raftlog.broker.replication.partitions.reads import LATEST_TIMESTAMP_MS
+from raftlog.broker.replication.partitions.read_types import LATEST_TIMESTAMP_MS
 from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.coordinators.groups.consumer.assignors import Place
 from raftlog.core.coordinators.groups.shard import GroupShard

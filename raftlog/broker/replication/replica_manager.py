@@ -38,7 +38,7 @@ from raftlog.broker.replication.partitions.archive_interface import (
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.purgatory import FetchPurgatory, OnDue
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS,
     LATEST_TIERED_TIMESTAMP_MS,
     LATEST_TIMESTAMP_MS,

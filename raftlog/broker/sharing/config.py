@@ -8,7 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.partitions.reads import Isolation
+from raftlog.broker.replication.partitions.read_types import Isolation
 from raftlog.config.group import ShareGroupConfig
 from raftlog.config.node import Settings
 from raftlog.core.metadata.entities import EMPTY

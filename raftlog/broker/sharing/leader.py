@@ -31,7 +31,7 @@ from raftlog.background import BackgroundTasks, OccasionalWork
 from raftlog.broker.coordinators.share_state_client import ShareStateClient
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.purgatory import Waiter
-from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, Isolation
+from raftlog.broker.replication.partitions.read_types import Fetched, FetchLimits, Isolation
 from raftlog.broker.sharing.config import ShareConfig
 from raftlog.broker.sharing.lost_records import forget_lost_records
 from raftlog.config.share import offset_reset_timestamp

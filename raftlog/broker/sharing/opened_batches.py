@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftlog.broker.replication.partitions.reads import Fetched
+from raftlog.broker.replication.partitions.read_types import Fetched
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.core.sharing.opened_batch import WHOLE_BYTES_MAX, OpenedBatch, is_worth_keeping
 from raftlog.environment import in_memory

@@ -8,7 +8,12 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from raftlog.broker.replication.partitions.reads import Fetched, FetchLimits, FetchTarget, Isolation
+from raftlog.broker.replication.partitions.read_types import (
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    Isolation,
+)
 from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.broker.sharing.leader import SharePartitionLeader
 from raftlog.broker.sharing.opened_batches import OpenedBatches

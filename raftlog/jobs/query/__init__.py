@@ -42,7 +42,7 @@ table_rows.py    applies records to the rows of a table
 stored_rows.py   keeps rows in DuckDB, and remembers which have changed
 touched_keys.py  computes the part of a view that changed rows can touch
 key_proof.py     proves which keys of a view a changed row can touch
-known_syntax.py  the syntax that the proof accepts
+proven_syntax.py the syntax that the proof accepts
 view_rows.py     finds the rows of a view that differ from those in the target
 file_versions.py notices that a file has changed
 output.py        the interface of the target and of the terminal

@@ -22,7 +22,7 @@ from raftlog.tables.query_uses import Node, nodes_in
 from raftlog.tables.sql.text import quoted_name
 from raftlog.tables.sql.tree import Trees
 
-from .known_syntax import Unproven, aggregates_of_known_query
+from .proven_syntax import Unproven, aggregates_of_known_query
 
 STAR_OPTIONS: Final = ("exclude_list", "qualified_exclude_list", "replace_list", "rename_list")
 # Equal values of these types can differ, as 0.0 and -0.0 do, or 1 day and 24 hours.

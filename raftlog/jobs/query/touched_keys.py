@@ -14,7 +14,7 @@ from raftlog.tables.columns import KEY
 from raftlog.tables.sql.text import as_written, quoted_string
 
 from .key_proof import Proof, changes_name, prove
-from .known_syntax import Unproven
+from .proven_syntax import Unproven
 from .query import Query
 from .stored_rows import StoredRows, numbered_names
 

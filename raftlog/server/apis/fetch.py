@@ -12,7 +12,7 @@ from functools import partial
 from typing import Final, TypeAlias, cast
 
 from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     ColdRead,
     Fetched,
     FetchLimits,

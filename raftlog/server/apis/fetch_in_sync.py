@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from time import perf_counter
 from typing import Final, Protocol
 
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     Fetched,
     FetchLimits,
     FetchTarget,

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     FetchLimits,
     FetchTarget,
     Isolation,

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
 
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     EARLIEST_LOCAL_TIMESTAMP_MS,
     EARLIEST_PENDING_UPLOAD_TIMESTAMP_MS,
     EARLIEST_TIMESTAMP_MS,

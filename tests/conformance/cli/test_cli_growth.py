@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from command_line import CommandLine, OutsideCluster, command_for, produce, unique
-from test_cli import event, start_up, stop_up
+from test_cli_up import event, start_up, stop_up
 
 from raftlog.admin.moves import balance
 from raftlog.admin.queries.reassignments import list_ongoing

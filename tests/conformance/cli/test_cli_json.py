@@ -145,7 +145,7 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
     "topics delete": ("topics delete {t} {t}-new", {"deleted", "failed"}),
 }
 ELSEWHERE = {
-    "up": "runs until it is stopped: test_cli.py reads its events",
+    "up": "runs until it is stopped: test_cli_up.py reads its events",
     "groups skip-record": "needs an ordered worker: test_ordered.py",
     "start": "is one node, whose output is its log",
     **dict.fromkeys(

@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from command_line import TIMEOUT_S, CommandLine, OutsideCluster, produce
 from raftlog_cli.main import run
-from test_cli import start_up, stop_up
+from test_cli_up import start_up, stop_up
 
 from raftlog.local.files.node_files import edit_properties, read_properties
 from raftlog.local.ports import free_ports

@@ -14,7 +14,7 @@ from raftlog.core.metadata.features import MACHINE_FEATURE_PREFIX, bootstrap_rec
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.errors import InvalidReplicationFactor
 from raftlog.slices import at_once
-from tests.core.controller.test_deciders import (
+from tests.core.controller.images import (
     SETTINGS,
     applied,
     create,

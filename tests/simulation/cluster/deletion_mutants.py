@@ -12,7 +12,7 @@ import msgspec
 from raftlog.broker.replication.follower.followed_partition import FollowedPartition
 from raftlog.broker.replication.leader.fetch_service import FetchService
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.partitions.reads import FetchLimits
+from raftlog.broker.replication.partitions.read_types import FetchLimits
 from raftlog.broker.replication.replica_manager import ReplicaManager
 from raftlog.core.coordinators.groups.offsets import Offsets
 from raftlog.core.coordinators.groups.records import OffsetKey

@@ -27,7 +27,7 @@ from raftlog.broker.replication.partitions.archive_interface import (
     require_archive,
 )
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     EARLIEST_LOCAL_TIMESTAMP_MS,
     EARLIEST_TIMESTAMP_MS,
     LATEST_TIMESTAMP_MS,

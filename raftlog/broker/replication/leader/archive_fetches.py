@@ -26,7 +26,7 @@ from raftlog.broker.replication.partitions.archive_interface import (
     ArchiveInterface,
 )
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     Connection,
     Fetched,
     FetchLimits,

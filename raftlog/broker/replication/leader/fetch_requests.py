@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.purgatory import NEVER, FetchPurgatory, Waiter
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     Connection,
     Fetched,
     FetchLimits,

@@ -32,7 +32,7 @@ from raftlog.broker.replication.partitions.archive_interface import ArchiveInter
 from raftlog.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.broker.replication.partitions.partition import Partition
 from raftlog.broker.replication.partitions.purgatory import FetchPurgatory, Waiter
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     ColdRead,
     Connection,
     Fetched,

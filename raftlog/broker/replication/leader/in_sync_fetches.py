@@ -27,7 +27,7 @@ from raftlog.broker.replication.leader.fetch_requests import (
 )
 from raftlog.broker.replication.leader.fetch_service import FetchService
 from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     Connection,
     Fetched,
     FetchLimits,

@@ -5,6 +5,6 @@ Start with partition.py.
 partition.py           one replica: its log, its role and its high watermark
 hosted.py              finds a hosted partition by name or by topic id
 purgatory.py           requests that wait for data or for a watermark
-reads.py               the argument and result types of Fetch and of offset look-ups
+read_types.py          the argument and result types of Fetch and of offset look-ups
 archive_interface.py   what replication needs from the archive
 """

@@ -25,7 +25,7 @@ from raftlog.broker.replication.partitions.purgatory import (
     Waits,
     future_of,
 )
-from raftlog.broker.replication.partitions.reads import (
+from raftlog.broker.replication.partitions.read_types import (
     EARLIEST_LOCAL_TIMESTAMP_MS,
     EARLIEST_TIMESTAMP_MS,
     LATEST_TIMESTAMP_MS,

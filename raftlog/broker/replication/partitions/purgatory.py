@@ -18,7 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from raftlog.background import TIMER_PRECISION_S, Alarm
-from raftlog.broker.replication.partitions.reads import FetchLimits
+from raftlog.broker.replication.partitions.read_types import FetchLimits
 from raftlog.compiled import mypyc_attr
 from raftlog.errors import ApiError, NotEnoughReplicasAfterAppend, RequestTimedOut
 from raftlog.ids import Offset
