@@ -64,6 +64,7 @@ class Meaning(UsualType):
     collation: str = ""
     default_collation: str = ""  # The collation of a column's database.
     is_deterministic: bool = True  # False if a column's collation takes different texts as equal.
+    strings: frozenset[str] = frozenset()  # The literals among which a CASE or the like chooses.
     has_nulls: bool = False
     is_bigint: bool = False  # Unlike that of smaller integers, its sum is a `numeric`.
     is_real: bool = False  # A `real` is held as the double with the same decimal digits.

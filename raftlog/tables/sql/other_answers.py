@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
@@ -14,6 +15,7 @@ from .text import quoted_name
 from .zone_use import depends_on_zone
 
 CHILDREN_SHOWN_MAX: Final = 5
+LOCAL_TIME: Final = re.compile(r"timestamp.* without time zone")
 
 
 def zone_warning(
@@ -30,8 +32,12 @@ def zone_warning(
         if each.time_zone and not is_same_zone(each.time_zone, zone)
     ]
     columns = [column for each in definitions.values() for column in each.columns]
-    dates = [column.name for column in columns if column.type == "date"]
-    if not others or not depends_on_zone(nodes, _moment_columns(definitions), dates):
+    if not others or not depends_on_zone(
+        nodes,
+        _moment_columns(definitions),
+        date_columns=[each.name for each in columns if each.type == "date"],
+        timestamp_columns=[each.name for each in columns if LOCAL_TIME.fullmatch(each.type)],
+    ):
         return None
     theirs = others[0].time_zone
     advice = "that zone has no name, so write `AT TIME ZONE` after each time"
@@ -69,12 +75,17 @@ def children_warnings(
     nodes: Sequence[Node], definitions: Mapping[str, Definition], *, after_edit: str = ""
 ) -> Iterator[tuple[str, str]]:
     """Yield each topic whose table is read without its children, with the warning."""
+    lacking = {
+        topic: definition
+        for topic, definition in definitions.items()
+        if definition.children and not has_all_children(nodes, topic, definition)
+    }
     # The warning of a parent covers its children's children.
-    covered = {child for each in definitions.values() for child in each.children.values()}
-    for topic, definition in definitions.items():
-        children = list(definition.children.values())
-        if not children or topic in covered or has_all_children(nodes, topic, definition):
+    covered = {child for each in lacking.values() for child in each.children.values()}
+    for topic, definition in lacking.items():
+        if topic in covered:
             continue
+        children = list(definition.children.values())
         shown = children[:CHILDREN_SHOWN_MAX]
         # A child may have more columns, and may have them in another order.
         columns = ", ".join(quoted_name(each.name) for each in definition.columns)

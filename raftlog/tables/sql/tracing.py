@@ -152,23 +152,24 @@ class Tracer:
         available = self._table(node["from_table"], scope)
         selected: list[Column] = []
         scope = scope.within(available, selected)
+        grouped = scope  # What windows and ORDER BY see.
+        if len(node["group_sets"]) > 1:  # ROLLUP and CUBE add rows without keys.
+            grouped = scope._replace(levels=(self._optional(available), *scope.levels[1:]))
         for item in node["select_list"]:
             if item["class"] == "STAR":
                 selected += self._star(item, available, scope)
             else:
-                selected.append(self._item(item, scope))
+                selected.append(self._item(item, grouped if item["class"] == "WINDOW" else scope))
         self._groups(node, selected, scope)
         for condition in expressions_in([node["where_clause"], node["having"], node["qualify"]]):
             self._conversions.compute(condition, scope)
         if node["aggregate_handling"] == "FORCE_AGGREGATES":
             selected[:] = map(self._as_aggregate, selected)
-        if len(node["group_sets"]) > 1:  # ROLLUP and CUBE add rows without keys.
-            scope = scope._replace(levels=(self._optional(available), *scope.levels[1:]))
         for modifier in node["modifiers"]:
             if "orders" in modifier:
                 orders = modifier["orders"]
                 orders[:] = _by_position(orders, selected, self._trees)
-                keys = [key for each in orders for key in self._keys(each, selected, scope)]
+                keys = [key for each in orders for key in self._keys(each, selected, grouped)]
                 # The spelling of equal numbers decides last.
                 orders[:] = [*keys, *(each for each in orders if each not in keys)]
             else:

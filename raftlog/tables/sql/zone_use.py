@@ -36,31 +36,41 @@ CALENDAR_UNIT: Final = re.compile(r"(?i)day|week|mon|year|quarter|decade|centur|
 
 
 def depends_on_zone(
-    nodes: Sequence[Node], moment_columns: Iterable[str], date_columns: Iterable[str] = ()
+    nodes: Sequence[Node],
+    moment_columns: Iterable[str],
+    *,
+    date_columns: Iterable[str] = (),
+    timestamp_columns: Iterable[str] = (),
 ) -> bool:
     """`nodes` are all parts of the query, each after its own parts."""
-    moments = _Moments({name.lower() for name in moment_columns} | NEW_MOMENTS)
+    dates = {name.lower() for name in date_columns}
+    moments = _Moments(
+        {name.lower() for name in moment_columns} | NEW_MOMENTS,
+        local_names=dates | {name.lower() for name in timestamp_columns},
+    )
     try:
         moments.add_aliases(nodes)
-        return any(map(moments.needs_zone, nodes)) or _truncates_date(nodes, date_columns)
+        return any(map(moments.needs_zone, nodes)) or _truncates_date(nodes, dates)
     except RecursionError:
         return True
 
 
-def _truncates_date(nodes: Sequence[Node], date_columns: Iterable[str]) -> bool:
+def _truncates_date(nodes: Sequence[Node], dates: set[str]) -> bool:
     """PostgreSQL truncates a date to a moment. Only a cast takes its zone away again."""
-    dates = {name.lower() for name in date_columns}
     casts = (node for node in nodes if node.get("class") == "CAST")
     local = {id(cast["child"]) for cast in casts if _name_of(cast) in ("date", "timestamp")}
     calls = (node for node in nodes if _name_of(node) == "date_trunc" and id(node) not in local)
-    return any(_name_of(each) in dates for call in calls for each in _operands_of(call)[1:])
+    times = (each for call in calls for each in _operands_of(call)[1:] if each["class"] != "CAST")
+    return any(_name_of(part) in dates for each in times for part in nodes_in(each))
 
 
 class _Moments:
     """Knows columns only by their names, in whatever table they are."""
 
-    def __init__(self, names: set[str]) -> None:
+    def __init__(self, names: set[str], *, local_names: set[str]) -> None:
         self._names = names
+        self._local_names = local_names  # Those of columns with dates or times without a zone.
+        self._ambiguous_names = names & local_names  # Tables differ in the types of these.
 
     def add_aliases(self, nodes: Sequence[Node]) -> None:
         aliases = [(name.lower(), value) for node in nodes for name, value in _aliases_in(node)]
@@ -121,12 +131,18 @@ class _Moments:
         return not all(map(self._is_fixed, operands))  # The others become moments.
 
     def _mixes_parts(self, node: Node) -> bool:
-        """True for a UNION in which a moment meets a local time, which becomes a moment."""
+        """True for a UNION or a USING in which a moment meets a local time."""
+        if self._ambiguous_names.intersection(map(str.lower, node.get("using_columns", ()))):
+            return True
         selects = _selects_of(node) if node.get("type") == "SET_OPERATION_NODE" else []
         return any(
-            any(map(self._is, values)) and not all(map(self._is_fixed, values))
+            any(map(self._is, values)) and any(map(self._may_be_local, values))
             for values in zip(*selects, strict=False)
         )
+
+    def _may_be_local(self, node: Node) -> bool:
+        # The name of a union's first part also counts as a moment, because the result is one.
+        return _name_of(node) in self._local_names or not self._is_fixed(node)
 
     def _has_frame_of_days(self, node: Node) -> bool:
         if node.get("class") != "WINDOW":

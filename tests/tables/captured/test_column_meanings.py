@@ -144,6 +144,7 @@ WARNED = (
     ("note", "select id from {t} order by note = 'open' <desc>"),
     ("id", "select id % 2 from {t} group by rollup(1) order by 1 <desc>"),
     ("id", "select sum(id) from {t} group by rollup(id) order by id <desc>"),
+    ("id", "select rank() over (order by id <desc>) from {t} group by rollup(id) order by id"),
     ("", "select case when id = 2 then 'big' end k from {t} order by k <desc>"),
     (
         "id",
@@ -243,13 +244,14 @@ BY_COLLATION = (
     "select min(lower(doc->>'city')) from t",
     "select 1 from t order by case when id < 10 then '<10' else '10-20' end",
     "select 1 from t order by coalesce(id::text, name)",
+    "select 1 from t order by coalesce(case when id > 2 then 'low' end, 'Unknown')",
     "select 1 from t where (name, id) > ('b', 1)",
     "select min(x) from (select id::text x from t union all select name from t) u",
     "select 'ann' x from t union all select 'Bob' order by x",
 )
 BY_CODE_POINTS = (
     "select 1 from t order by code || 'a', (doc->>'city') collate \"C\", (doc->>'n')::int",
-    "select 1 from t order by case when id < 10 then 'low' else 'high' end",
+    "select 1 from t order by case when id < 10 then '0-9' else 'in_stock' end, 'Q' || id",
     "select mail, count(mail) over () from t where mail is not null",
 )
 

@@ -265,7 +265,8 @@ UNLISTED = (
     ("local", "`timestamp < '2024-01-31 9", "select local < '2024-01-31 9:00 PM' from t"),
     ("instant", "`timestamptz < '2024", "select instant < '2024-03-30 17:00 PST' from t"),
     ("day", "`'03/04/24'::date`", "select day > date '03/04/24' + 1 from t"),
-    ("day", "`coalesce(date, 'infinity')`", "select coalesce(day, 'infinity') from t"),
+    ("day, local", "`in(date, timestamp", "select day in (local, '2021-01-03 12:30') from t"),
+    ("cents", "`floor(approximate product)`", "select floor(cents / 1e-2) from t"),
     ("cents", "`power(1.5, 2)`", "select cents * (power(1.5, 2) + 1) from t"),
     ("cents", "`round(approximate product, 2)`", "select round(cents * 5e-1, 2) from t"),
     ("local", "`floor(approximate p", "select floor(extract(epoch from local) * 1000) from t"),
@@ -315,6 +316,10 @@ QUIET = (
     "'2024-01-01 9:30' and day > date_trunc('month', current_date) - interval '1' year "
     "group by note || chr(10) order by share",
     "select flag, count(*), sum(id) from t group by rollup (flag) order by 2 desc, sum(id) desc",
+    "select floor(extract(epoch from local) / 300) * 300, case when flag then avg(i) * 100 else 0 "
+    "end - avg(id) * 2, round(sqrt(max(id))::numeric(38,12), 2) from t group by local, flag",
+    "select 1 from t where instant between '2024-01-01' and '2024-01-31 23:59:59' "
+    "and day between '2024-01-01' and now()",
     "summarize select id, note from t",
 )
 # Conditions that random nesting seldom reaches.

@@ -94,12 +94,19 @@ def test_which_expressions_depend_on_the_zone(expression: str) -> None:
     assert depends_on_zone(parsed(text, ["orders"]).nodes, ["created"]) == differs
 
 
-def test_a_truncated_date_has_the_zone_of_the_database() -> None:
-    def depends(expression: str) -> bool:
-        return depends_on_zone(parsed(f"select {expression} from t", ["t"]).nodes, [], ["due"])
+def test_local_times_get_the_zone_of_the_database() -> None:
+    def depends(text: str) -> bool:
+        nodes = parsed(text, ["t"]).nodes
+        moments = ["created", "began"]
+        return depends_on_zone(nodes, moments, date_columns=["due"], timestamp_columns=["began"])
 
-    assert depends("extract(epoch from date_trunc('month', due))")
-    assert not depends("date_trunc('month', due)::date")
+    assert depends("select extract(epoch from date_trunc('month', due)) from t")
+    assert depends("select date_trunc('month', min(due)) from t")
+    assert not depends("select date_trunc('month', due)::date from t")
+    assert depends("select due from t union all select created from t")
+    assert not depends("select created from t union all select created from t")
+    assert depends("select 1 from t join t b using (began)")
+    assert not depends("select 1 from t join t b using (created)")
 
 
 def test_names_of_one_zone_do_not_differ() -> None:
@@ -214,5 +221,7 @@ def test_a_parent_without_its_children_is_a_warning(pipeline: Pipeline) -> None:
     tables += [f"--latest-rows={each}" for each in children.split(" and ")]
     assert "inherit" not in pipeline.command("sql", text, *tables, *into, "--accept-change")
     assert not job_of(pipeline, name).problems
+    middle = f"{text} where id in (select id from may)"
+    assert "inherit from public.may" in " ".join(pipeline.command("sql", middle, *tables).split())
     assert pipeline.command("sql", text, *tables, "--format=csv").split() == ['"n"', "3"]
     assert "equal" in pipeline.command("jobs", "verify", name, "--query", text)

@@ -157,7 +157,7 @@ class Expressions:
             is_list = kind.endswith("_IN") and len(values) > 2
             if not is_list:  # PostgreSQL gives the column's type to the items of a list.
                 numbers.compare_reals(self._editor, values)
-        keeps_nulls = not kind.endswith(("_NULL", "DISTINCT_FROM"))
+        keeps_nulls = not kind.endswith(("_NULL", "DISTINCT_FROM", "GROUPING_FUNCTION"))
         if kind.startswith(("COMPARE_", "OPERATOR_IS_")) and not kind.endswith("DISTINCT_FROM"):
             self._warn_of_rows(values)
         has_nulls = keeps_nulls and any(each.meaning.has_nulls for each in values)
@@ -222,8 +222,7 @@ class Expressions:
         own = value.meaning
         meaning = Meaning(CAST_NAMES.get(name, ""))
         if meaning.name == "text":
-            has_words = own.name in ("enum", "jsonb")  # Collations agree on digits.
-            meaning.collation = editor.default_collation if has_words else own.collation
+            meaning.collation = texts.collation_as_text(editor, own)
         meaning.is_positive = meaning.name == "double"
         meaning.is_bigint = name in ("bigint", "int8")
         if name == "decimal":
@@ -494,7 +493,8 @@ class Expressions:
         ):
             self._substring(node, values)
         if TO_TEXT.fullmatch(function):
-            return Meaning("text", collation=texts.collation_of_result(self._editor, meanings))
+            collation = max(texts.collation_as_text(self._editor, each) for each in meanings)
+            return Meaning("text", collation=collation)
         if function == "->>" and meanings[0].columns:
             return Meaning("", collation=self._editor.default_collation)
         if function == "-" and names == ["time", "time"]:

@@ -63,6 +63,7 @@ FAMILIES: Final[Mapping[str, tuple[str, ...]]] = {
         *("integer", WHOLE, FIXED, "date", "timestamp", "timestamptz"),
         *("uuid", "enum", "char", "citext", "text"),
     ),
+    "number or product": ("integer", *NUMERICS, APPROXIMATE, PRODUCT),
 }
 
 
@@ -98,13 +99,13 @@ LITERALS: Final = {
 # A string takes the type of its neighbour. These types take only the strings that fit a pattern.
 NO_STRING: Final = "(?!)"
 # Here `PM` is ignored, and abbreviations such as `PST` and other orders of a date mean other times.
-ISO_TIME: Final = (
-    r"[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}"
+ISO_DATE: Final = r"-?infinity|[0-9]{4}-[0-9]{1,2}-[0-9]{1,2}"
+ISO_TIME: Final = ISO_DATE + (
     r"([ T][0-9]{1,2}:[0-9]{2}(:[0-9]{2}(\.[0-9]{1,6})?)?"
     r"(Z| ?[+-][0-9]{2}(:?[0-9]{2})?| UTC| [A-Z][a-z]+(/[A-Za-z_]+)+)?)?"
 )
 COMPARED_STRINGS: Final = {
-    **dict.fromkeys(FAMILIES["moment"], f"{ISO_TIME}|-?infinity"),
+    **dict.fromkeys(FAMILIES["moment"], ISO_TIME),
     # They may be integers here, as `round(1)` is. DuckDB would round the string.
     **dict.fromkeys((WHOLE, APPROXIMATE, "double"), "-?[0-9]+"),
     "bytea": NO_STRING,  # DuckDB reads only one byte after `\x`.
@@ -113,7 +114,6 @@ COMPARED_STRINGS: Final = {
 # A choice does not convert a string to these types, so it must have only one spelling.
 CHOSEN_STRINGS: Final = {
     **COMPARED_STRINGS,
-    **dict.fromkeys(FAMILIES["moment"], ISO_TIME),  # The parts of infinity are null here.
     **dict.fromkeys(("time", "timetz", *FAMILIES["interval"]), "[^0-9]+"),  # Such as 'closed'.
     **dict.fromkeys(FAMILIES["document"], r"\{\}|\[\]"),
     **dict.fromkeys((TRUNCATED, "uuid", "inet", "cidr", "macaddr"), NO_STRING),
@@ -176,6 +176,7 @@ GROUPS: Final = (
     _values(
         "boolean", "{real} T {number}", "{number} T {real}", of=("=", "<>", "<", "<=", ">", ">=")
     ),
+    _values("boolean", "{T} in ({T}, {T})", "{T} between {T} and {T}", of=FAMILIES["plain moment"]),
     _values("boolean", "{real} between {number} and {number}"),
     _values("boolean", "{real} in ({fraction}, {fraction})"),
     _values("boolean", "{boolean} and {boolean}", "{boolean} or {boolean}", "not {boolean}"),
@@ -184,7 +185,10 @@ GROUPS: Final = (
     _values(
         CHOSEN,
         *("coalesce({T}, {T})", "case when {boolean} then {T} else {T} end"),
-        of=(*ALIKE, *UNSORTED, *ADDRESSES, "jsonb", JSON_PART, "integer[]", "text[]"),
+        of=(
+            *(*ALIKE, "number or product", *UNSORTED, *ADDRESSES),
+            *("jsonb", JSON_PART, "integer[]", "text[]"),
+        ),
     ),
     _values(CHOSEN, "greatest({T}, {T})", "least({T}, {T})", of=ALIKE),
     # Here `nullif` keeps the type of its first number, and PostgreSQL takes the wider one.
@@ -197,9 +201,14 @@ GROUPS: Final = (
     _values("real", "coalesce({real}, {count})"),
     # Numbers
     # A product may miss a whole number by its last digit, so it is not compared or rounded.
+    _values(APPROXIMATE, "T({approximate}) * {integer}", of=ROUNDING),
     _values(PRODUCT, "{approximate} * {T}", "{T} * {approximate}", of=("exact", APPROXIMATE)),
-    _values(PRODUCT, "{approximate product} T {exact}", of=("+", "-", "*", "/")),
-    _values(PRODUCT, "coalesce({approximate product}, {count})"),
+    _values(PRODUCT, "{plain decimal} / {approximate}"),
+    _values(
+        PRODUCT,
+        *("{approximate product} T {number or product}", "{number} T {approximate product}"),
+        of=("+", "-", "*", "/"),
+    ),
     _values(WIDEST, "{number} + {number}", "{number} - {number}", "{number} * {number}"),
     _values(WIDEST, "{exact} % {exact}", "mod({exact}, {exact})"),
     _values(FIRST, "-{T}", "abs({T})", of=("number", "real")),
@@ -338,7 +347,7 @@ GROUPS: Final = (
     _values("integer", "{boolean}::integer", "{money}::bigint => {money}::numeric::bigint"),
     _values(FIXED, "{T}::numeric(20,4)", of=("exact", "money", "text", JSON_PART)),
     _values("numeric", "{exact}::numeric"),
-    _values("numeric", "{T}::numeric(38,12)", of=(APPROXIMATE, PRODUCT)),
+    _values("numeric", "{T}::numeric(38,12)", of=("float", PRODUCT)),
     _values("double", "{T}::double precision", of=("number", NARROW, "text")),
     _values(NARROW, "{real}::real", "{cast real}::real"),
     _values("boolean", "{T}::boolean", of=("boolean", "text")),
@@ -425,9 +434,12 @@ class Use(NamedTuple):
     def takes_string(self, string: str, *, placeholder: str) -> bool:
         """True if a string becomes a value of this type. In `substring(a, '2')`, it is a regex."""
         is_choice = self.group.result == CHOSEN or self.sql.startswith("nullif")
-        has_neighbour = PLACEHOLDER.findall(self.sql).count(placeholder) > 1
-        if not has_neighbour or not (is_choice or self.group.result == "boolean"):
+        neighbour_count = PLACEHOLDER.findall(self.sql).count(placeholder) - 1
+        if not neighbour_count or not (is_choice or self.group.result == "boolean"):
             return False
+        if placeholder == "moment" and neighbour_count > 1:
+            # In IN and BETWEEN, PostgreSQL cuts a time to the date that it is compared with.
+            return bool(re.fullmatch(ISO_DATE, string))
         patterns = CHOSEN_STRINGS if is_choice else COMPARED_STRINGS
         limited = (each for each in types_of(placeholder) if each in patterns)
         return all(re.fullmatch(patterns[each], string) for each in limited)

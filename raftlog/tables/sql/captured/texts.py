@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import pairwise
 from typing import Final
 
 from ...changes.letter_case import ASCII_LOWER, ASCII_UPPER
@@ -16,8 +17,8 @@ from . import literals
 from .editor import Editor, Value, derived, meaning_of, meanings_in
 
 TIMES: Final = ("time", "timetz", "interval")
-COLLATABLE: Final = ("text", "varchar", "char", "citext")
-PLAIN_LABELS: Final = (re.compile("[a-z0-9]+"), re.compile("[A-Z][a-z0-9]*"), re.compile("[A-Z]+"))
+# The usual collations sort two characters of one of these groups as their code points do.
+SORTED_ALIKE: Final = re.compile("[a-z0-9]*|[A-Z0-9]*")
 TEMPLATES: Final = {
     "char": "rtrim(_0::varchar, ' ')",
     "citext": "lower(_0::varchar)",
@@ -79,27 +80,33 @@ def with_new_labels(own: Meaning, meanings: Sequence[Meaning]) -> Meaning:
     return replace(own, new_labels=tuple(sorted(every - {*own.labels}))) if own.labels else own
 
 
-def collation_of_result(editor: Editor, operands: Sequence[Meaning]) -> str:
-    """Return the collation of a computed text. Without a text as operand, it is the database's."""
-    if not any(each.name in COLLATABLE for each in operands):
-        return editor.default_collation
-    return max(each.collation for each in operands)
+def collation_as_text(editor: Editor, meaning: Meaning) -> str:
+    """Return the collation of a value's text. Collations agree on that of a number or a date."""
+    has_words = meaning.name in ("enum", "jsonb")
+    return editor.default_collation if has_words else meaning.collation
 
 
 def with_collation_of_choice(editor: Editor, usual: Usual, choices: Sequence[Value]) -> Usual:
     """Add the collation to the result of a CASE, a UNION or the like."""
     collation = max(each.meaning.collation for each in choices)
-    labels = [constant_of(each.node, "STRING") for each in choices]
-    if not meaning_of(usual).name and not _are_plain([each for each in labels if each]):
+    strings: set[str] = set()
+    if editor.default_collation and not meaning_of(usual).name:
+        strings.update(filter(None, (constant_of(each.node, "STRING") for each in choices)))
+        strings.update(string for each in choices for string in each.meaning.strings)
+    if not _sort_alike(strings):
         collation = collation or editor.default_collation
-    if not collation or (usual and () not in usual):
+    if not (collation or strings) or (usual and () not in usual):
         return usual
-    return {(): (replace(meaning_of(usual), collation=collation),)}
+    return {(): (replace(meaning_of(usual), collation=collation, strings=frozenset(strings)),)}
 
 
-def _are_plain(labels: Sequence[str]) -> bool:
-    """True if the usual collations sort these labels as their code points do."""
-    return any(all(map(pattern.fullmatch, labels)) for pattern in PLAIN_LABELS)
+def _sort_alike(strings: set[str]) -> bool:
+    """True if the usual collations sort these strings by their code points."""
+    for earlier, later in pairwise(sorted(strings)):
+        differences = (a + b for a, b in zip(earlier, later, strict=False) if a != b)
+        if not SORTED_ALIKE.fullmatch(next(differences, "")):
+            return False
+    return True
 
 
 def compare(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> None:
