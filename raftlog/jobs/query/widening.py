@@ -18,8 +18,7 @@ from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.schemas.declared_types import Place, text_of_place
 from raftlog.tables.declared import as_option
 from raftlog.tables.formats.evolution import Renaming
-from raftlog.tables.formats.inference import Guess
-from raftlog.tables.formats.misfits import Misfit, declaration_of, wider_type
+from raftlog.tables.formats.misfits import Misfit, decimal_with, declaration_of, wider_type
 from raftlog.tables.formats.places import (
     Places,
     covers,
@@ -32,7 +31,6 @@ from raftlog.tables.formats.places import (
 )
 from raftlog.tables.formats.shapes import Skips
 from raftlog.tables.formats.types import (
-    DECIMAL_DIGITS_MAX,
     FIELDS_MAX,
     JSON,
     MIXED,
@@ -50,7 +48,6 @@ from .source_types import Form, SourceTypes, undecided_in
 from .uses import Uses
 
 ANY_OBJECT: Final = pa.map_(pa.string(), JSON)  # For an object whose names are data.
-LARGE_NUMBER: Final = 2**63 + 1  # Only a decimal holds it, and such a decimal holds every long.
 
 
 class Widening:
@@ -170,7 +167,7 @@ class Widening:
         is_number_in_json = type(misfit.value) in (int, Raw)
         is_decimal = types.is_decimal(current)
         if is_number_in_json and (is_decimal or types.is_floating(current)):
-            wider = _decimal_for(current, misfit.value)
+            wider = decimal_with(current, misfit.value)
         elif (
             current == pa.string() and type(misfit.value) in (dict, list) and not misfit.is_evolved
         ):
@@ -206,13 +203,3 @@ class Widening:
         undecided = (at for at in self.types.undecided if type_at(fields, at) == pa.string())
         self.types = self.types._replace(fields=fields, undecided=frozenset(undecided))
         return True
-
-
-def _decimal_for(current: Type, number: object) -> Type | None:
-    """Return the decimal that also holds this number. A double does not hold every long."""
-    guess = Guess()
-    guess.add([number, LARGE_NUMBER])
-    needed = guess.type_of_numbers(())
-    if not types.is_decimal(needed):
-        return None
-    return pa.decimal128(DECIMAL_DIGITS_MAX, max(needed.scale, getattr(current, "scale", 0)))

@@ -23,6 +23,7 @@ from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, 
 TIMESTAMPS: Final = [pa.timestamp(unit, "UTC") for unit in ("us", "ms", "s", "ns")]
 # This decimal holds every long, and most doubles.
 ROOMY_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 18)
+LARGE_NUMBER: Final = 2**63 + 1  # Only a decimal holds it, and such a decimal holds every long.
 NAMES: Final = {pa.bool_(): "boolean", pa.binary(): "binary", pa.date32(): "date"}
 
 
@@ -139,7 +140,7 @@ def _type_for_value(current: Type, value: Any) -> Type:
     own = guess.type()
     if types.is_nested(own):
         return own if current == UNKNOWN else JSON
-    for candidate in _candidates(current, own, is_number_in_json=type(value) in (int, Raw)):
+    for candidate in _candidates(current, own, value):
         try:
             lenient_parser(candidate)(value)
         except Mismatch:
@@ -148,19 +149,33 @@ def _type_for_value(current: Type, value: Any) -> Type:
     return JSON if types.is_nested(current) else pa.string()
 
 
-def _candidates(current: Type, own: Type, *, is_number_in_json: bool) -> Iterator[Type]:
+def _candidates(current: Type, own: Type, value: Any) -> Iterator[Type]:
     """Yield types that hold the values of a column, the closest first."""
+    is_number_in_json = type(value) in (int, Raw)
     if current == UNKNOWN:
         yield own
     elif types.is_timestamp(current):
         yield from TIMESTAMPS
     elif is_number(current):
         yield current  # A declared type also takes a number in a string.
+        if is_number_in_json and types.is_decimal(current):
+            # Sums of doubles are not exact, so money stays a decimal.
+            yield from filter(None, [decimal_with(current, value)])
         if is_number_in_json and not types.is_floating(current):
             yield common_type(current, own)
         yield from (pa.float64(), ROOMY_DECIMAL)
     elif current == pa.bool_():
         yield current
+
+
+def decimal_with(current: Type, number: object) -> Type | None:
+    """Return the decimal that also holds this number. A double does not hold every long."""
+    guess = Guess()
+    guess.add([number, LARGE_NUMBER])
+    needed = guess.type_of_numbers(())
+    if not types.is_decimal(needed):
+        return None
+    return pa.decimal128(DECIMAL_DIGITS_MAX, max(needed.scale, getattr(current, "scale", 0)))
 
 
 def declaration_of(place: Place, kind: Type) -> str:

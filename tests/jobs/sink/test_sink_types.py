@@ -56,7 +56,7 @@ def test_the_first_record_does_not_make_a_table_narrow(
         cluster,
         topic,
         lake,
-        lambda: admin.produce(topic, [json.dumps(second), '{"id": 1.5}', '{"room": "12B"}']),
+        lambda: admin.produce(topic, [json.dumps(second), '{"id": 1e-30}', '{"room": "12B"}']),
     )
     assert lake.read().select(list(first)).to_pylist()[:2] == [first, second | {"title": "1776"}]
     assert lake.read().schema.names[:6] == list(first)
@@ -69,6 +69,16 @@ def test_the_first_record_does_not_make_a_table_narrow(
         for warning in warnings
     )
     assert lake.sink(topic) == []
+
+
+@pytest.mark.soak_except(lake="delta")
+def test_a_decimal_with_more_digits_stays_a_decimal(admin: Admin, topic_with, lake):
+    topic = topic_with(json.dumps({"net": 2**64}))
+    lake.sink(topic)
+    for number in ("17.99", "17.991"):
+        admin.produce(topic, [f'{{"net": {number}}}'])
+        lake.sink(topic)
+    assert lake.column("net") == [2**64, Decimal("17.99"), Decimal("17.991")]
 
 
 @pytest.mark.soak_except(lake="delta")
