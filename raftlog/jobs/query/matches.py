@@ -95,7 +95,7 @@ class MatchWatch:
         has_null_words: bool = False,
     ) -> None:
         """Take decoded records. With windows and in a view, no `rows` belong to them alone."""
-        if not len(records):
+        if not len(records) or not self._query.expects_matches(self.topic):
             return
         self._has_null_words |= has_null_words
         self._size_bytes += records.nbytes
@@ -114,7 +114,8 @@ class MatchWatch:
         ends = table.position.offsets
         # Old rows show no usual share, because their partners may have arrived much later.
         self._table_ends = self._table_ends or ends
-        if ends != self._table_ends and self._spare_s > 0:
+        is_due = ends != self._table_ends and self._spare_s > 0
+        if is_due and self._query.expects_matches(self.topic):
             began_s = time.monotonic()
             starts = {
                 number: max(self._table_ends.get(number, 0), end - NEWEST_ROWS)

@@ -54,8 +54,8 @@ from raftlog.tables.usual_types import UsualType
 
 from . import syntax
 from .file_versions import QUIET_S, SHORT_QUIET_S, is_overwritten, is_unfinished, versions_of
-from .grid import HOUR_MS
-from .options import BEYOND_MEMORY, UTC, WINDOW_START, Options, errors_topic_of
+from .grid import HOUR_MS, Grid
+from .options import BEYOND_MEMORY, UTC, WINDOW_START, Options, errors_topic_of, group_of
 from .output import WRITTEN_COLUMNS, Reasons
 from .own_columns import SURPLUS, starred_positions, with_own_column, with_surplus
 from .plans import check_per_record, may_reorder, refuse_null_words
@@ -347,7 +347,7 @@ class Query:
             nodes,
             definitions,
             zone=options.time_zone or UTC,
-            way_to=lambda zone: "give " + options.with_new(f"--time-zone {zone}"),
+            way_to=self._way_to_zone,
         )
         of_tables = {name: each for name, each in definitions.items() if name in self.tables}
         found = children_warnings(nodes, of_tables, after_edit=options.after_edit)
@@ -355,6 +355,18 @@ class Query:
         for warning in (self.zone_note, *(each.detail for each in self.missing_children)):
             if warning and warning not in known:
                 self._warn(LogOnly(warning))
+
+    def _way_to_zone(self, zone: str) -> str:
+        options = self._options
+        size_ms = options.window_ms
+        moves_windows = size_ms and Grid.of(size_ms, zone) != Grid.of(size_ms, options.time_zone)
+        if not (options.target and moves_windows):
+            return "give " + options.with_new(f"--time-zone {zone}")
+        advice = f"give --time-zone {zone} and a new target, because its windows move"
+        if not options.decisions.job:
+            return advice
+        retire = f"raftlog groups delete {group_of(options.target)}"
+        return f"{advice}, and run `raftlog jobs reload` and then `{retire}`"
 
     def continue_from(self, stored: Position | None) -> None:
         """Keep the results of a query that an earlier release has stored."""
@@ -694,6 +706,16 @@ class Query:
         names = [[node["table_name"]] for node in in_order]
         found = (table for name in names for table in topics_among([name], self.tables))
         return next(found, None)
+
+    def expects_matches(self, topic: str) -> bool:
+        """True if it is a sign of a fault when the records of this topic stop giving rows."""
+        is_captured = topic in self._definitions
+        # Rows change in bulk, so a filter of them may match none for any length of time.
+        if (self.is_view or is_captured) and syntax.has_filter(self._tables.nodes):
+            return False
+        # A row without a partner then has none in the database either.
+        has_only_captured = is_captured and self._definitions.keys() >= set(self.tables)
+        return bool(self._files) or not has_only_captured
 
     def trial(self, topic: str, records: pa.Table) -> pa.Table | None:
         """Return the rows if a stream or a table had only these records, or None at an error."""

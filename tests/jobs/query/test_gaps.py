@@ -6,6 +6,7 @@ import json
 import re
 import shlex
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -15,10 +16,13 @@ import pytest
 from raftlog import Record
 from raftlog.doctor.checks.gap_fixes import gap_fixes, gap_sentences
 from raftlog.jobs.query import matches, steps
+from raftlog.jobs.query.options import Options
+from raftlog.jobs.query.query import Query
 from raftlog.jobs.query.shares import Share, Span
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus
+from raftlog.records.captured.definitions import Definition, Snapshot
 from tests.in_process import run_here
 from tests.jobs.query import judge
 from tests.jobs.query.runs import BY_MINUTE, COUNT, TEN_MS, Pipeline, at
@@ -127,6 +131,65 @@ def test_a_view_that_stops_matching_has_a_gap(pipeline: Pipeline, tmp_path: Path
     (gap,) = follow(pipeline, query, phases, latest=(pipeline.source,))
     assert (gap.code, gap.figures["offset"]) == (Cause.NO_MATCH, 128)
     assert judge.latest_rows_in(pipeline.read()) == [{"n": 128}]
+
+
+def test_a_view_whose_filter_stops_matching_has_no_gap(pipeline: Pipeline, tmp_path: Path) -> None:
+    (teams := tmp_path / "teams.csv").write_text("page,team\n/shop,sales\n")
+    query = f"select count(*) n from {{topic}} join '{teams}' using (page) where status = 'open'"
+    phases = [
+        [Record({"page": "/shop", "status": status}, key=str(n), partition=0) for n in range(64)]
+        for status in ("open", "open", "shipped")
+    ]
+    assert not follow(pipeline, query, phases, latest=(pipeline.source,))
+
+
+def query_of(text: str, captured: Sequence[str], **options: Any) -> Query:
+    query = Query(Options(text=text, target="out", **options), ["a", "b"], warn=lambda _: None)
+    table = Definition(
+        capture="shop",
+        schema="s",
+        table="t",
+        columns=(),
+        snapshot=Snapshot(number=1),
+        time_zone="Asia/Tokyo",
+    )
+    query.use_definitions(dict.fromkeys(captured, table))
+    return query
+
+
+@pytest.mark.parametrize(
+    ("text", "tables", "captured", "is_judged"),
+    [
+        ("from a join b on a.x = lower(b.x) and a.y = b.y", "ab", "b", True),
+        ("from a join b on a.x = b.x and a.y = 'open'", "ab", "", False),
+        ("from a join b on a.x = b.x and a.y is null", "ab", "", False),
+        ("select case when y then x end z from a join b using (x)", "ab", "", False),
+        ("select sum(x) filter (y) z from a join b using (x)", "ab", "", False),
+        ("from (from a where y) join b using (x)", "ab", "", False),
+        ("from a join b using (x)", "ab", "ab", False),
+        ("from a join b using (x)", "ab", "a", True),
+        ("from a join b using (x) where y", "b", "b", True),
+        ("from a where op <> 'd'", "", "a", False),
+    ],
+)
+def test_which_queries_must_keep_matching(
+    text: str, tables: str, captured: str, is_judged: bool
+) -> None:
+    with closing(query_of(text, captured, latest=tuple(tables))) as query:
+        assert query.expects_matches("a") == is_judged
+
+
+@pytest.mark.parametrize("window_ms", [60_000, 86_400_000])
+def test_the_advice_for_another_zone_works(pipeline: Pipeline, window_ms: int) -> None:
+    text = "select max(_timestamp::date) newest from {topic}"
+    with closing(query_of(text.format(topic="a"), "a", window_ms=window_ms)) as query:
+        advice = query.zone_note
+    pipeline.send(at(0, id=1))
+    words = (text, f"--window={window_ms}ms")
+    pipeline.run(*words)
+    needs_target = "and a new target" in advice
+    assert needs_target != ("--time-zone Asia/Tokyo --accept-change" in advice)
+    pipeline.run(*words, "--time-zone=Asia/Tokyo", "--accept-change", status=int(needs_target))
 
 
 @pytest.mark.parametrize("earlier_count", [0, 60])
