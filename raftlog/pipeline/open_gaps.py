@@ -7,7 +7,7 @@ next. The others close when the work no longer reports them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -43,6 +43,14 @@ def mark_of(gap: Problem) -> Mark:
     """Return what a dismissal stores. A gap with a count opens again when that grows."""
     count = gap.figures.get("requests", gap.figures.get("records"))
     return Mark(str(gap.figures[GAP]), {}, count if isinstance(count, int) else 0)
+
+
+def without_superseded(present: Sequence[Problem], earlier: Iterable[Problem]) -> list[Problem]:
+    """Leave out each gap that would end with its cause, if it is also known as a lasting one."""
+    lasting = {each.figures[GAP] for each in (*present, *earlier) if RESULT in each.figures}
+    return [
+        each for each in present if RESULT in each.figures or each.figures.get(GAP) not in lasting
+    ]
 
 
 def lacking_gaps(

@@ -42,7 +42,8 @@ def _way_back(job: JobStatus, gap: Problem) -> str:
     if gap.code is Cause.ROWS_DELETED:
         return (
             "The sink writes such a row again only when it changes. Stop what deletes them, and "
-            "let the sink fill a new table. Or put the rows back, and dismiss this gap."
+            "let the sink fill a new table. Or put the rows back, and dismiss this gap. If the "
+            "source has deleted them too, only dismiss it."
         )
     if job.kind != "sql" and gap.code is Cause.SOURCE_GONE:
         return "If the table has a new name, capture it, and give its topic a sink."
@@ -50,7 +51,7 @@ def _way_back(job: JobStatus, gap: Problem) -> str:
         return "The topic still has the records. A new field gets a column of its own."
 
     edit = _edit_for(gap)
-    if _is_view(job, gap):
+    if _keeps_target(job, gap):
         end = ""
         if gap.code is Cause.NO_MATCH or gap.figures.get("field") == KEY:
             end = " Then dismiss this gap, if it is still open."
@@ -61,8 +62,9 @@ def _way_back(job: JobStatus, gap: Problem) -> str:
     )
 
 
-def _is_view(job: JobStatus, gap: Problem) -> bool:
-    """Only a view reports what it computes. It computes all its rows again after an edit."""
+def _keeps_target(job: JobStatus, gap: Problem) -> bool:
+    """True if an edit is enough: in a view, or if no record of a stream has met the gap yet."""
+    # Only a view reports what it computes. It computes all its rows again after an edit.
     return job.computes is not None or RESULT not in gap.figures
 
 
@@ -102,12 +104,12 @@ def _edit_fixes(job: JobStatus, gap: Problem, cluster: tuple[str, ...]) -> Itera
     if job.run.file:
         reload = shell_command("raftlog", "jobs", "reload", names=[job.run.file])
         yield Fix(reload, f"on {job.host}, after you have edited the query")
-    if job.run.file and _is_view(job, gap):
+    if job.run.file and _keeps_target(job, gap):
         options = with_options([job.name], "--accept-change", *cluster)
         resume = shell_command("raftlog", "jobs", "resume", *options)
-        yield Fix(resume, "after that: computes all rows again")
+        yield Fix(resume, "after that: continues with the edited query")
     groups = sorted({link.group for link in job.links if link.group})
-    if groups and not _is_view(job, gap):
+    if groups and not _keeps_target(job, gap):
         delete = shell_command("raftlog", "groups", "delete", *cluster, names=groups)
         yield Fix(delete, "only after the query has a new target: retires the old one")
 

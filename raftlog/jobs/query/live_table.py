@@ -75,7 +75,7 @@ class LiveTable:
                 "table; cleanup.policy=compact keeps them, but refuses records without a key"
             )
         self._losses = Losses(client, options, None, events.warn)
-        self.definition = checked_definition(client, self.topic, events.warn)
+        self.definition = self._checked_definition()
         self._reset()
         self._scanner = Scanner(client.session(), self.topic, events)
         self.close = self._scanner.close
@@ -306,12 +306,21 @@ class LiveTable:
         new = self._client.definitions.of(self.topic.name)
         self.definition = None if new is None or has_other_producer(new, self.topic) else new
         if old and new and old.status != new.status:
-            checked_definition(self._client, self.topic, self._events.warn)
+            self._checked_definition()
         if _shape_of(self.definition) == _shape_of(old):
             return True
         self.topic = self._client.find(self.topic.name)
         self._reset()
         return False
+
+    def _checked_definition(self) -> Definition | None:
+        warnings: list[str] = []
+        definition = checked_definition(self._client, self.topic, warnings.append)
+        # While it has a capture, the report shows the table's state, and also when that ends.
+        is_reported = definition is not None and definition.status != "removed"
+        for warning in warnings:
+            self._events.warn(LogOnly(warning) if is_reported else warning)
+        return definition
 
     def _check_size(self, bytes_max: int) -> None:
         if self.content.rows.size_bytes > bytes_max:

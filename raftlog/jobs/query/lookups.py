@@ -66,10 +66,13 @@ class Lookups:
     def gaps(self) -> list[Problem]:
         """The tables that are gone or lack keys. A stream's rows stay, even if a table recovers."""
         is_lasting = not self._query.is_view
-        found = [
-            gone_gap(each.definition, each.topic, is_lasting=is_lasting) for each in self.tables
-        ]
+        found = [gone_gap(each.definition, each.topic) for each in self.tables]
         found += [each.missing_keys.gap(is_lasting=is_lasting) for each in self.tables]
+        return list(filter(None, found))
+
+    def gaps_of_use(self) -> list[Problem]:
+        """Return the gaps that a stream keeps if it looks up records now."""
+        found = (gone_gap(each.definition, each.topic, is_used=True) for each in self.tables)
         return list(filter(None, found))
 
     @property

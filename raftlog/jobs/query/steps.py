@@ -101,6 +101,7 @@ class ContinuousQuery:
         self._matches: MatchWatch | None = None
         self._lookup_gap: Problem | None = None
         self._is_lookup_gap_growing = False
+        self._gone_gaps: dict[str, Problem] = {}  # By the table that was used while it was gone.
         self._run: str | None = None  # That of a stream. It lasts as long as the target.
         self._wider_types: str | None = None  # They may not be committed yet.
         self._losses = Losses(client, options, output, signals.warn)
@@ -196,6 +197,7 @@ class ContinuousQuery:
         result_id = self._view.result_id if self._view else self._run
         gaps = [each for watch in self._fields.values() for each in watch.problems]
         gaps += self._lookups.gaps if self._lookups else []
+        gaps += self._gone_gaps.values()
         gaps += self._matches.problems if self._matches else []
         gaps += self._windows.gaps.values() if self._windows else []
         gaps += [self._lookup_gap] if self._lookup_gap else []
@@ -524,6 +526,8 @@ class ContinuousQuery:
         self._output.commit(position, bad)
         self._position = position
         self._note_incomplete_lookup(read)
+        if any(map(len, batches)) and self._lookups:
+            self._gone_gaps |= {each.subject: each for each in self._lookups.gaps_of_use()}
         self._read_count += sum(map(len, batches))
         if bad and time.monotonic() >= self._warning_s:
             self._warning_s = time.monotonic() + WARNING_S

@@ -24,7 +24,7 @@ from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
 from raftlog.pipeline.bad_records import bad_tables_in
 from raftlog.pipeline.dismissals import Dismissals, may_be_dismissed
-from raftlog.pipeline.open_gaps import lacking_gaps
+from raftlog.pipeline.open_gaps import lacking_gaps, without_superseded
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobState, JobStatus, Refill, Request, Run, with_problems
 from raftlog.pipeline.status import (
@@ -506,7 +506,8 @@ class Reporter:
         """Return the report, without secrets. This sends no request."""
         state, error, report = worker.look()
         dismissals_end = self._dismissals.end  # First, because another thread may read on.
-        problems = self._dismissals.open_problems(report.problems)
+        present = without_superseded(report.problems, self._gaps.gaps)
+        problems = self._dismissals.open_problems(present)
         refusal = None if self._election is None else self._election.refusal
         notes = [*filter(None, [refusal]), *report.notes][:WARNINGS_MAX]
         failures = [report.failure] if report.failure else []

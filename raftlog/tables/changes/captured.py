@@ -78,13 +78,24 @@ def gone_warning(definition: Definition, *, holder: str) -> str | None:
     }.get(definition.status)
 
 
-def gone_gap(definition: Definition | None, topic: Topic, *, is_lasting: bool) -> Problem | None:
-    """Return the gap of a job whose table is gone. To remove a capture ends a table on purpose."""
+def gone_gap(
+    definition: Definition | None, topic: Topic, *, is_used: bool = False
+) -> Problem | None:
+    """Return the gap of a job whose table is gone. To remove a capture ends a table on purpose.
+
+    It ends when the table returns, unless a stream has used the last rows for its records.
+    """
     if definition is None or definition.status not in ("dropped", "renamed"):
         return None
     detail = f"{topic.name}: {gone_warning(definition, holder='the topic')}"
+    if is_used:
+        new_name = f" to {definition.renamed_to}" if definition.status == "renamed" else ""
+        detail = (
+            f"records were looked up in {topic.name} after the table {definition.name} was "
+            f"{definition.status}{new_name}"
+        )
     gap = Problem(Cause.SOURCE_GONE, topic.name, detail)
-    return as_gap(gap, definition.status, definition.snapshot.number, is_lasting=is_lasting)
+    return as_gap(gap, definition.status, definition.snapshot.number, is_lasting=is_used)
 
 
 def has_whole_snapshot(definition: Definition, topic: Topic) -> bool:

@@ -160,7 +160,7 @@ class Copy:
 
     def gap(self) -> Problem | None:
         """Return the gap of a table that is gone. A table that returns is copied again."""
-        return gone_gap(self.builder.definition, self._cursor.topic, is_lasting=False)
+        return gone_gap(self.builder.definition, self._cursor.topic)
 
     @property
     def _is_source_gone(self) -> bool:

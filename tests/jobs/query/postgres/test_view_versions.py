@@ -259,6 +259,37 @@ def test_a_view_of_a_renamed_table_has_a_gap(pipeline: Pipeline, tmp_path: Path)
     assert codes_after("ALTER TABLE rates RENAME TO prices") == []
 
 
+def test_a_stream_keeps_the_gap_of_a_table_only_if_it_has_used_it(pipeline: Pipeline) -> None:
+    pipeline.database.run(SCHEMA[-1], PRICES.format(1))
+    pipeline.capture("public.*")
+    prices = pipeline.topic("prices")
+    sales = f"{pipeline.database.name}_sales"
+    target = f"{sales}_priced"
+    text = f'select cents from {sales} join "{prices}" using (id)'
+
+    def problems_after(statement: str, *, sells: bool = False) -> list[str]:
+        pipeline.database.run(statement)
+        pipeline.capture("public.*")
+        with Admin(pipeline.servers, timeout_s=WAIT_S) as admin:
+            if sells:
+                admin.produce(sales, [{"id": 1}])
+            pipeline.command("sql", text, "--latest-rows", prices, "--into", target, "--until-end")
+            (job,) = (each for each in admin.list_jobs() if each.name == target)
+        assert not job.run.logged  # The log's warning would outlast its cause.
+        return [each.detail for each in job.problems]
+
+    away = "ALTER TABLE prices RENAME TO rates"
+    back = "ALTER TABLE rates RENAME TO prices"
+    pipeline.command("topics", "create", sales, "--partitions=1")
+    assert problems_after("SELECT", sells=True) == []
+    assert len(problems_after(away)) == 1
+    assert problems_after(back) == []
+    (used,) = problems_after(away, sells=True)
+    assert used.endswith("after the table public.prices was renamed to public.rates")
+    assert problems_after("SELECT") == [used]
+    assert problems_after(back) == [used]
+
+
 def test_a_planted_bug_is_noticed(pipeline: Pipeline, tmp_path: Path) -> None:
     bug = Bug("raftlog.jobs.query.live_table:LiveTable.has_checkpoints.fget", False)
     with closing(Shop(pipeline, tmp_path)) as shop:
