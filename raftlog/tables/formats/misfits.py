@@ -159,8 +159,10 @@ def _candidates(current: Type, own: Type, value: Any) -> Iterator[Type]:
     elif is_number(current):
         yield current  # A declared type also takes a number in a string.
         if is_number_in_json and types.is_decimal(current):
-            # Sums of doubles are not exact, so money stays a decimal.
-            yield from filter(None, [decimal_with(current, value)])
+            # Sums of doubles are not exact, so money stays a decimal. A large table can't be
+            # widened again, so it gets room for later values.
+            roomy = ROOMY_DECIMAL if current.scale < ROOMY_DECIMAL.scale else current
+            yield from filter(None, [decimal_with(roomy, value)])
         if is_number_in_json and not types.is_floating(current):
             yield common_type(current, own)
         yield from (pa.float64(), ROOMY_DECIMAL)

@@ -79,6 +79,7 @@ def test_a_decimal_with_more_digits_stays_a_decimal(admin: Admin, topic_with, la
         admin.produce(topic, [f'{{"net": {number}}}'])
         lake.sink(topic)
     assert lake.column("net") == [2**64, Decimal("17.99"), Decimal("17.991")]
+    assert lake.column("net")[-1].as_tuple().exponent == -18  # That leaves room for later values.
 
 
 @pytest.mark.soak_except(lake="delta")
