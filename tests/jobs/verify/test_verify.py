@@ -338,7 +338,8 @@ def test_a_table_without_a_topic_is_reported_if_both_jobs_want_it(copies: Copies
     output = copies.pipeline.command(*copies.arguments("postgres"), "--until-end", "--upsert")
     assert "public.offers differs" in output
     assert copies.differing() == ["public.offers"]
-    assert f"job {copies.name}: public.offers" in copies.pipeline.command("doctor", status=1)
+    finding = f"public.offers differs from its source; the same cause affects job {copies.name}"
+    assert finding in copies.pipeline.command("doctor", status=1)
     tables = copies.verify(status=1)
     assert {name: each["result"] for name, each in tables.items()} == {
         "offers": "differs",
