@@ -36,6 +36,11 @@ class UsualType:
     is_sorted: bool = False
     is_in_result: bool = False
 
+    @property
+    def needs_tracing(self) -> bool:
+        """False if no conversion depends on it, so that a tracer may lose track of it."""
+        return True
+
     @classmethod
     def of(cls, kind: Type, *, is_json: bool, may_quote: bool = False) -> UsualType:
         """With `may_quote`, a number in a string counts too. For a decimal it always does."""

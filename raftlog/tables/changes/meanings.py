@@ -77,6 +77,10 @@ class Meaning(UsualType):
     written: str = ""  # The SQL of a part of such a `jsonb`, for warnings.
     case_rules: frozenset[CaseRule] = frozenset()  # For the letters that its texts have had.
 
+    @property
+    def needs_tracing(self) -> bool:
+        return bool(self.name or self.columns)
+
 
 Meanings: TypeAlias = Mapping[Place, Meaning]
 

@@ -100,7 +100,8 @@ def sources_of(found: Iterable[Usual]) -> list[UsualType]:
 
 def stop_tracing(columns: Iterable[Column]) -> None:
     """Raise Untraceable if one of these columns has a usual type."""
-    if found := [column.usual for column in columns if column.usual]:
+    found = [column.usual for column in columns]
+    if any(each.needs_tracing for each in sources_of(found)):
         raise Untraceable(*found)
 
 

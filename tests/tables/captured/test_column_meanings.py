@@ -269,7 +269,7 @@ def test_text_has_the_collation_of_its_database(pipeline: Pipeline) -> None:
         "CREATE COLLATION caseless "
         "(provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
         "CREATE TABLE t (id int PRIMARY KEY, doc jsonb, name text, "
-        'code text COLLATE "C", mail text COLLATE caseless)',
+        'code char(2) COLLATE "C", mail text COLLATE caseless)',
         """INSERT INTO t VALUES (1, '{"city": "berlin", "n": 1}', 'ann', 'a', 'Ann@x')""",
     )
     english.capture("t")
@@ -280,6 +280,9 @@ def test_text_has_the_collation_of_its_database(pipeline: Pipeline) -> None:
 
         assert [text for text in BY_COLLATION if "collation en-US" not in warnings_of(text)] == []
         assert [text for text in BY_CODE_POINTS if warnings_of(text)] == []
+        labels = "select case when code = 'a' then 'Big' when id = 2 then 'small' end k from t"
+        by_name = f"{labels} union all by name select null k"
+        assert "can't use the type" not in warnings_of(by_name)
         assert "nondeterministic" in warnings_of("select 1 from t where mail = 'ann@x'")
         assert "nondeterministic" in warnings_of("select count(distinct mail) from t")
 
