@@ -21,6 +21,7 @@ class KeptProcess:
         self, start: Callable[[], Process], *, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self.process: Process | None = None
+        self.exit_status: int | None = None  # None until the process of the last start has ended.
         self._start = start
         self._clock = clock
         self._backoff = Backoff(first_ms=PAUSE_MS_FIRST, max_ms=PAUSE_MS_MAX)
@@ -32,6 +33,7 @@ class KeptProcess:
         if self.process is None:
             if now_s < self._start_s:
                 return None
+            self.exit_status = None
             try:
                 self.process = self._start()
             except OSError as error:
@@ -42,6 +44,7 @@ class KeptProcess:
         if status is None:
             return None
         self.process = None
+        self.exit_status = status
         if now_s - self._start_s >= HEALTHY_AFTER_S:
             self._backoff.reset()
         self._schedule(now_s)

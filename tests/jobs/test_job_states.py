@@ -154,6 +154,11 @@ def test_a_process_is_restarted_for_ever_with_backoff() -> None:
     assert starts == [0, 0.5, 1.5, 3.5, 7.5, 15.5, 31.5, 61.5, 91.5]
 
 
+def test_a_process_that_ends_within_the_tick_of_its_start_leaves_its_status() -> None:
+    kept = KeptProcess(lambda: mock.Mock(poll=lambda: 2))
+    assert (kept.tick(), kept.exit_status) == ("ended with status 2", 2)
+
+
 def test_the_bar_shows_only_the_first_catching_up(monkeypatch: pytest.MonkeyPatch) -> None:
     update = mock.Mock()
     monkeypatch.setattr(work, "BAR_AFTER_S", 0)

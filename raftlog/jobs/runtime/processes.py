@@ -365,11 +365,10 @@ class _Child:
         return self._outcome
 
     def tick(self) -> None:
-        process = self.kept.process
         if (end := self.kept.tick()) is None:
             return
         lived_s = time.monotonic() - self._started_s
-        if process is not None and process.returncode == 0:  # Somebody has asked it to stop.
+        if self.kept.exit_status == 0:  # Somebody has asked it to stop.
             self._crash_count = 0
             self._next = self._next._replace(crash=None, probation_s=0)
             self.kept.skip_pause()
@@ -379,7 +378,7 @@ class _Child:
         is_series = self._crash_count >= SERIES_CRASHES_MIN
         self.wait_for_output()
         crash = f"its process {end}"
-        if process is not None and process.returncode == WRONG_OPTIONS_STATUS and self._last_line:
+        if self.kept.exit_status == WRONG_OPTIONS_STATUS and self._last_line:
             crash += f": {self._last_line}"
             is_series = False  # A process that starts has overcome this, and needs no probation.
         self._next = self._next._replace(
