@@ -615,6 +615,20 @@ async def test_a_large_remote_batch_is_read_beside_a_later_local_partition(scene
 
 
 @on_stage()
+async def test_a_zeroed_time_index_sends_no_young_segment_off_the_disk(scene: Scene) -> None:
+    await scene.create(1, local_retention_bytes=-2, local_retention_ms=3_600_000, retention_ms=-1)
+    await scene.write(12)
+    await scene.until_uploaded()
+    path = scene.log().segments.holding(0).path(".timeindex")
+    await scene.cluster.stop(1)
+    disk = scene.cluster.disks[1]
+    disk.replace(path, bytes(disk.size(path)))
+    await scene.start(1)
+    await asyncio.sleep(10)
+    assert scene.log().local_start_offset == 0
+
+
+@on_stage()
 async def test_a_timestamp_in_the_future_keeps_no_segment_on_the_disk(scene: Scene) -> None:
     await scene.create(local_retention_bytes=-2, local_retention_ms=2000, remote_copy_lag_ms=1000)
     await put(scene, 3_000_000)

@@ -34,7 +34,13 @@ from raftlog.broker.archive.partition_progress import Mode
 from raftlog.broker.archive.progress import REPORTING, ProgressWriter
 from raftlog.broker.archive.recorder import RECORDING, Recorder
 from raftlog.broker.archive.removals import Removals
-from raftlog.broker.archive.replica_state import NO_RETRY, Retry, TieredReplicaState, archive_name
+from raftlog.broker.archive.replica_state import (
+    NO_RETRY,
+    Retry,
+    TieredReplicaState,
+    archive_name,
+    check_first_age,
+)
 from raftlog.broker.archive.schemas import SchemasFirst
 from raftlog.broker.archive.segment_objects import SegmentObjects
 from raftlog.broker.archive.shutdown_report import ShutdownReport
@@ -448,6 +454,8 @@ class ArchiveManager:
         try:
             while True:
                 await self._trims.wait()
+                if may_trim():
+                    await check_first_age(log)
                 if not may_trim():
                     return
                 if not is_archived():

@@ -8,6 +8,7 @@ it only while `is_current` is true.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Final, NamedTuple
@@ -21,6 +22,7 @@ from raftlog.core.archive.status import Stored
 from raftlog.core.archive.waiting import Waiting
 from raftlog.core.replication.leader import LeaderState
 from raftlog.environment import Clock
+from raftlog.errors import StorageError
 from raftlog.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.storage.log.log import Log
 from raftlog.storage.reads.upload_ranges import UploadRange
@@ -324,11 +326,26 @@ def _first_segment_end(log: Log) -> Offset:
 def is_beyond_local(log: Log, *, now_ms: int) -> bool:
     """Return True if the first segment is beyond the local retention.
 
-    A wrong time index does no harm here: the segment only leaves the disk earlier.
+    This trusts the time index. Call `check_first_age` before a deletion.
     """
     first = log.segments.holding(0)
-    size_bytes_max = log.config.local_bytes_max
     ms_max = log.config.local_ms_max
-    if size_bytes_max >= 0 and log.segments.size_bytes - first.size_bytes >= size_bytes_max:
+    if _is_beyond_local_size(log):
         return True
     return ms_max >= 0 and (first.size_bytes == 0 or first.age_ms(now_ms) > ms_max)
+
+
+def _is_beyond_local_size(log: Log) -> bool:
+    rest_bytes = log.segments.size_bytes - log.segments.holding(0).size_bytes
+    return 0 <= log.config.local_bytes_max <= rest_bytes
+
+
+async def check_first_age(log: Log) -> None:
+    """Verify the first segment's age against its batches, unless the size decides anyway.
+
+    A damaged time index would send young records off the disk. An operator who then turns tiered
+    storage off expects them there.
+    """
+    if not _is_beyond_local_size(log):
+        with suppress(StorageError):  # The archive has a segment that can't be read here.
+            await log.segments.holding(0).check_newest()
