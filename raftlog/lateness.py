@@ -36,7 +36,9 @@ class Delay:
 
     def is_falling_behind(self, interval_s: float = 0) -> bool:
         """True if it is a warning, although somebody reads."""
-        return self.is_late(interval_s) and self.growing_s >= GROWING_S
+        # Only a commit shows that a backlog shrinks, once the looks before its burst are forgotten.
+        needed_s = max(GROWING_S, COMPARED_SHARE * GROWING_S + interval_s)
+        return self.is_late(interval_s) and self.growing_s >= needed_s
 
 
 class Look(NamedTuple):

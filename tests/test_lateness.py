@@ -48,6 +48,15 @@ def test_commits_do_not_hide_the_growth() -> None:
     assert len(warned_s(found, interval_s=60)) > 300
 
 
+def test_a_burst_is_no_growth_between_rare_commits() -> None:
+    found = delays(
+        lambda time_s: 10_000 if time_s <= 50 else 10,
+        lambda time_s: 4000 if time_s % 200 == 0 else 0,
+        until_s=7200,
+    )
+    assert not warned_s(found, interval_s=200)
+
+
 def test_the_warning_ends_while_the_backlog_shrinks() -> None:
     found = list(delays(lambda _: 30, lambda time_s: 1 if time_s < 1000 else 60, until_s=2000))
     last_s = warned_s(iter(found))[-1]
