@@ -222,6 +222,8 @@ class LogMachine(RuleBasedStateMachine):
         )
         # As a broker does. Until then, a log that begins after its stored start may be tiered.
         self.log.reconfigure(self.config)
+        # So does its repair. Until then, the file may close offsets that recovery has removed.
+        run(self.log.save_damage())
 
     @contextlib.contextmanager
     def _no_recovery(self) -> Iterator[None]:
