@@ -12,6 +12,7 @@ from raftlog_cli import work
 
 from raftlog import Admin, Record
 from raftlog.client.brokers import Brokers
+from raftlog.jobs.runtime import runner
 from raftlog.jobs.runtime.health import STUCK_AFTER_S, Health
 from raftlog.jobs.runtime.job_file import Job
 from raftlog.jobs.runtime.redaction import Redaction
@@ -200,3 +201,15 @@ def test_a_job_that_is_removed_during_a_diagnosis_is_not_dead(raftlog_cluster: C
     ):
         (skipped,) = admin.diagnose().skipped
     assert skipped.reason.startswith("job silent: it has not reported yet")
+
+
+@pytest.mark.parametrize("is_service", [True, False])
+def test_only_a_service_is_reported_as_soon_as_it_has_begun(
+    is_service: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(runner, "CHANGE_INTERVAL_S", LATE_S)
+    task = mock.Mock(service=mock.Mock() if is_service else None, sessions=())
+    reporter = runner.Reporter(Job("web", "http", {}), mock.Mock(), None, print, task)
+    with mock.patch.object(reporter, "write") as write:
+        reporter.tick(mock.Mock(has_begun=True))
+    assert write.called == is_service

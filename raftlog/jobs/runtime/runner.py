@@ -429,7 +429,9 @@ class Reporter:
         has_news = worker.has_begun and (
             self._written is None or gist_of(self.status(worker)) != gist_of(self._written)
         )
-        if waited_s >= (CHANGE_INTERVAL_S if has_news else REPORT_INTERVAL_S):
+        # A script looks for the job of a service as soon as that answers requests.
+        is_new_service = has_news and self._written is None and self._task.service is not None
+        if is_new_service or waited_s >= (CHANGE_INTERVAL_S if has_news else REPORT_INTERVAL_S):
             self.write(worker)
 
     def write(self, worker: Observed) -> None:
