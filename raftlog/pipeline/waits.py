@@ -41,7 +41,8 @@ class WaitWatch:
         self._clock = WaitClock()
         self._meter = DelayMeter[TopicPartition]()
         self._history = DelayHistory()
-        self._earlier_looks: tuple[Look, ...] = ()  # Those of the last process, until a new one.
+        # The looks of the previous process. The first look of this process clears them.
+        self._earlier_looks: tuple[Look, ...] = ()
         self._clock_offset_s = round(time.time() - time.monotonic())
         # A sink has no offsets at the start of each attempt. That must not count as a move.
         self._table_offsets: dict[str, Mapping[int, Offset]] = {}

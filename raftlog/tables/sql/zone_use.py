@@ -27,7 +27,7 @@ CHOOSING: Final = frozenset(
 )
 BY_ORDER: Final = frozenset({"arg_min", "arg_max", "min_by", "max_by"})
 WITHOUT_ZONE: Final = frozenset({"count", "epoch", "epoch_ms", "epoch_us", "epoch_ns"})
-RANGE_ENDS: Final = ("EXPR_PRECEDING_RANGE", "EXPR_FOLLOWING_RANGE")  # Those with an offset.
+RANGE_ENDS: Final = ("EXPR_PRECEDING_RANGE", "EXPR_FOLLOWING_RANGE")  # Ends with an offset.
 WITH_OFFSET: Final = re.compile(r"(?i):[\d.]+ ?(z|[+-][\d:]+|[a-z][\w/+-]{2,})$|infinity$")
 SHORT_UNIT: Final = re.compile(r"(?i)(micro|milli)?seconds?|minutes?")  # Zones agree on these.
 TIME_UNIT: Final = re.compile(r"(?i)hour|min|sec|\d ?[hms]s?\b|\d:\d")
@@ -69,7 +69,7 @@ class _Moments:
 
     def __init__(self, names: set[str], *, local_names: set[str]) -> None:
         self._names = names
-        self._local_names = local_names  # Those of columns with dates or times without a zone.
+        self._local_names = local_names  # The names of the date and timestamp columns.
         self._ambiguous_names = names & local_names  # Tables differ in the types of these.
 
     def add_aliases(self, nodes: Sequence[Node]) -> None:

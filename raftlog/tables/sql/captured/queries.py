@@ -168,7 +168,7 @@ class _Tracer(Tracer):
     def _groups(self, node: Node, selected: list[Column], scope: Scope) -> None:
         for usual in self._grouped(node, selected, scope):
             texts.warn_of_groups(self._editor, Value(node, usual))
-        has_totals = len(node["group_sets"]) > 1  # Those of ROLLUP and CUBE have null keys.
+        has_totals = len(node["group_sets"]) > 1  # ROLLUP and CUBE add rows with null keys.
         # Without GROUP BY, an aggregate may get no rows.
         is_one_group = not node["group_sets"] and node["aggregate_handling"] != "FORCE_AGGREGATES"
         for index, column in enumerate(selected):
