@@ -51,6 +51,7 @@ from raftlog.tables.sql.tables import (
     views_of_files,
 )
 from raftlog.tables.usual_types import UsualType
+from raftlog.text.shell import shell_command
 
 from . import syntax
 from .file_versions import QUIET_S, SHORT_QUIET_S, is_overwritten, is_unfinished, versions_of
@@ -365,7 +366,7 @@ class Query:
         advice = f"give --time-zone {zone} and a new target, because its windows move"
         if not options.decisions.job:
             return advice
-        retire = f"raftlog groups delete {group_of(options.target)}"
+        retire = shell_command("raftlog", "groups", "delete", names=[group_of(options.target)])
         return f"{advice}, and run `raftlog jobs reload` and then `{retire}`"
 
     def continue_from(self, stored: Position | None) -> None:
