@@ -114,9 +114,21 @@ class Connection(HttpToolsProtocol):
         if len(self.pipeline) >= PIPELINED_MAX:
             raise httptools.HttpParserError("too many requests wait")
         if not self.parser.should_upgrade():
-            super().on_headers_complete()
+            self._begin_request()
             if self.scope["method"] != "HEAD":  # No body would follow the head.
                 self.cycle.transport = self._joined_writes
+
+    def _begin_request(self) -> None:
+        """Pass the request on, however many Host headers it has.
+
+        uvicorn 0.59 demands exactly one, but a health check or a small device may send none or two.
+        The application gets the headers as they were sent, and checks the host itself.
+        """
+        sent = self.headers
+        self.headers = [header for header in sent if header[0] != b"host"]
+        self.headers.append((b"host", b""))
+        super().on_headers_complete()
+        self.headers = sent
 
     def on_body(self, body: bytes) -> None:
         self._head_bytes = 0

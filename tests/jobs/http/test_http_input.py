@@ -71,7 +71,8 @@ class Client:
         return socket.create_connection(("127.0.0.1", self.port), WAIT_S)
 
     def head(self, size_bytes: int, *headers: str) -> bytes:
-        lines = (f"POST /topics/{self.topic} HTTP/1.1", f"Content-Length: {size_bytes}", *headers)
+        start = f"POST /topics/{self.topic} HTTP/1.1"
+        lines = (start, "Host: 127.0.0.1", f"Content-Length: {size_bytes}", *headers)
         return "\r\n".join((*lines, "", "")).encode()
 
     def ask(self, request: bytes) -> int:
@@ -83,7 +84,7 @@ class Client:
         return self.ask(self.head(len(body), *headers) + body)
 
     def health(self) -> int:
-        return self.ask(b"GET /health HTTP/1.1\r\n\r\n")
+        return self.ask(b"GET /health HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
 
     def begin_upload(self, size_bytes: int) -> socket.socket:
         """Return when the server has taken the request."""
@@ -128,6 +129,24 @@ def values(cluster: Cluster, topic: str) -> list[bytes | None]:
 
 
 # --- the server ---
+
+
+@pytest.mark.parametrize(
+    ("hosts", "status"),
+    [
+        ("", 200),
+        ("Host: 127.0.0.1:80\r\n" * 2, 200),
+        ("Host: shop.example\r\n", 403),
+        ("Host: shop.example\r\n" * 2, 403),
+    ],
+)
+def test_only_a_foreign_host_is_refused(client: Client, hosts: str, status: int) -> None:
+    request = f"POST /topics/shared HTTP/1.1\r\n{hosts}Content-Length: 1\r\n\r\na"
+    assert client.ask(request.encode()) == status
+
+
+def test_a_health_check_needs_no_host(client: Client) -> None:
+    assert client.ask(b"GET /health HTTP/1.1\r\n\r\n") == 200
 
 
 def test_an_offer_of_http_2_keeps_the_body(cluster: Cluster, client: Client) -> None:
