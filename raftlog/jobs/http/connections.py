@@ -70,7 +70,7 @@ class Connection(HttpToolsProtocol):
         is_open = cycle is not None and not (cycle.more_body or cycle.response_complete)
         return is_open or bool(self.pipeline)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         self._unset_keepalive_if_required()
         self._heard_s = time.monotonic()
         self._head_bytes += len(data)
