@@ -347,5 +347,5 @@ async def check_first_age(log: Log) -> None:
     storage off expects them there.
     """
     if not _is_beyond_local_size(log):
-        with suppress(StorageError):  # The archive has a segment that can't be read here.
+        with suppress(StorageError):  # An unreadable segment may go: the archive has its records.
             await log.segments.holding(0).check_newest()
