@@ -23,6 +23,8 @@ from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, 
 TIMESTAMPS: Final = [pa.timestamp(unit, "UTC") for unit in ("us", "ms", "s", "ns")]
 # This decimal holds every long, and most doubles.
 ROOMY_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 18)
+# A decimal that is widened gets at least this scale. It leaves 29 digits before the point.
+WIDENED_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 9)
 LARGE_NUMBER: Final = 2**63 + 1  # Only a decimal holds it, and such a decimal holds every long.
 NAMES: Final = {pa.bool_(): "boolean", pa.binary(): "binary", pa.date32(): "date"}
 
@@ -161,8 +163,8 @@ def _candidates(current: Type, own: Type, value: Any) -> Iterator[Type]:
         if is_number_in_json and types.is_decimal(current):
             # Sums of doubles are not exact, so money stays a decimal. A large table can't be
             # widened again, so it gets room for later values.
-            roomy = ROOMY_DECIMAL if current.scale < ROOMY_DECIMAL.scale else current
-            yield from filter(None, [decimal_with(roomy, value)])
+            least = WIDENED_DECIMAL if current.scale < WIDENED_DECIMAL.scale else current
+            yield from filter(None, [decimal_with(least, value)])
         if is_number_in_json and not types.is_floating(current):
             yield common_type(current, own)
         yield from (pa.float64(), ROOMY_DECIMAL)

@@ -73,13 +73,14 @@ def test_the_first_record_does_not_make_a_table_narrow(
 
 @pytest.mark.soak_except(lake="delta")
 def test_a_decimal_with_more_digits_stays_a_decimal(admin: Admin, topic_with, lake):
-    topic = topic_with(json.dumps({"net": 2**64}))
+    large = 25 * 10**19 + 1  # 250 ether, in wei.
+    topic = topic_with(json.dumps({"net": large}))
     lake.sink(topic)
-    for number in ("17.99", "17.991"):
+    for number in ("17.99", "17.991", 1000 * large):
         admin.produce(topic, [f'{{"net": {number}}}'])
         lake.sink(topic)
-    assert lake.column("net") == [2**64, Decimal("17.99"), Decimal("17.991")]
-    assert lake.column("net")[-1].as_tuple().exponent == -18  # That leaves room for later values.
+    assert lake.column("net") == [large, Decimal("17.99"), Decimal("17.991"), 1000 * large]
+    assert lake.column("net")[-1].as_tuple().exponent == -9  # That leaves room for later values.
 
 
 @pytest.mark.soak_except(lake="delta")
