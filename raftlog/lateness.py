@@ -20,6 +20,11 @@ DELAY_LOOK_S: Final = 10.0  # The time between two looks.
 # A look is compared with those in this share of GROWING_S. It is less than 1, so that a burst
 # which took some time to arrive does not count as growth once it shrinks.
 COMPARED_SHARE: Final = 0.8
+# Only a commit shows that a backlog shrinks. With a long interval, a look is therefore compared
+# with the previous commit too, and the growth must outlast the first commit after those looks.
+COMPARED_INTERVALS: Final = 2
+GROWING_INTERVALS: Final = 4
+LOOKS_MAX: Final = 240
 AGE_PRECISION: Final = 0.01  # This bounds the arrivals that a long backlog needs.
 
 
@@ -36,8 +41,7 @@ class Delay:
 
     def is_falling_behind(self, interval_s: float = 0) -> bool:
         """True if it is a warning, although somebody reads."""
-        # Only a commit shows that a backlog shrinks, once the looks before its burst are forgotten.
-        needed_s = max(GROWING_S, COMPARED_SHARE * GROWING_S + interval_s)
+        needed_s = max(GROWING_S, GROWING_INTERVALS * interval_s)
         return self.is_late(interval_s) and self.growing_s >= needed_s
 
 
@@ -71,17 +75,20 @@ class Trend:
             self._first, *recent = (each._replace(time_s=each.time_s + gap_s) for each in looks)
             self._looks.extend(recent)
 
-    def delay(self, age_s: float, record_count: int | None, *, now_s: float) -> Delay:
+    def delay(
+        self, age_s: float, record_count: int | None, *, now_s: float, interval_s: float = 0
+    ) -> Delay:
         """Note a look. `record_count` is the size of the backlog, if that is known."""
         look = Look(now_s, age_s, record_count)
-        while self._looks and now_s - self._looks[0].time_s > COMPARED_SHARE * GROWING_S:
+        compared_s = max(COMPARED_SHARE * GROWING_S, COMPARED_INTERVALS * interval_s)
+        while self._looks and now_s - self._looks[0].time_s > compared_s:
             self._looks.popleft()
         if not self._looks or self._is_low(look):
             self.has_only_grown &= not self._looks
             self._first = look
             self._looks.clear()
         # The memory must not depend on how often somebody asks.
-        if not self._looks or now_s - self._looks[-1].time_s >= DELAY_LOOK_S / 10:
+        if not self._looks or now_s - self._looks[-1].time_s >= compared_s / LOOKS_MAX:
             self._looks.append(look)
         # A steady delay can go without a new low for a while, by chance.
         has_grown = age_s - self._first.age_s > LATE_AFTER_S
@@ -126,7 +133,7 @@ class DelayMeter(Generic[K]):
         self.earlier_spans: Mapping[K, Span] = {}  # What the last process had seen.
         self._arrivals: dict[K, deque[_Arrival]] = {}
 
-    def delay(self, due: Mapping[K, range], *, now_s: float) -> Delay:
+    def delay(self, due: Mapping[K, range], *, now_s: float, interval_s: float = 0) -> Delay:
         """Note a look. `due` has the offsets that wait in each partition."""
         self._arrivals = {key: self._arrivals.get(key, deque()) for key in due if due[key]}
         self.earlier_spans = {
@@ -136,7 +143,8 @@ class DelayMeter(Generic[K]):
         }
         self.spans = {key: self._span(key, due[key], now_s) for key in self._arrivals}
         age_s = max((now_s - each.first_s for each in self.spans.values()), default=0)
-        return self.trend.delay(age_s, sum(map(len, due.values())), now_s=now_s)
+        record_count = sum(map(len, due.values()))
+        return self.trend.delay(age_s, record_count, now_s=now_s, interval_s=interval_s)
 
     def _span(self, key: K, due: range, now_s: float) -> Span:
         first_s = _first_arrival_s(self._arrivals[key], due, now_s)

@@ -7,14 +7,14 @@ from random import Random
 
 import pytest
 
-from raftlog.lateness import GROWING_S, Delay, DelayMeter, Trend
+from raftlog.lateness import GROWING_S, LOOKS_MAX, Delay, DelayMeter, Trend
 from tests.seeds import seeds
 
 DAY_S = 86_400
 
 
 def delays(
-    written: Callable[[int], int], read: Callable[[int], int], *, until_s: int
+    written: Callable[[int], int], read: Callable[[int], int], *, until_s: int, interval_s: int = 0
 ) -> Iterator[tuple[int, Delay]]:
     """Both functions return the number of records in the ten seconds before a time."""
     meter = DelayMeter[int]()
@@ -22,7 +22,7 @@ def delays(
     for time_s in range(0, until_s, 10):
         end += written(time_s)
         start = min(start + read(time_s), end)
-        yield time_s, meter.delay({0: range(start, end)}, now_s=time_s)
+        yield time_s, meter.delay({0: range(start, end)}, now_s=time_s, interval_s=interval_s)
 
 
 def warned_s(found: Iterator[tuple[int, Delay]], interval_s: float = 0) -> list[int]:
@@ -48,13 +48,36 @@ def test_commits_do_not_hide_the_growth() -> None:
     assert len(warned_s(found, interval_s=60)) > 300
 
 
-def test_a_burst_is_no_growth_between_rare_commits() -> None:
+@pytest.mark.parametrize("interval_s", [100, 200, 600])
+def test_a_burst_is_no_growth_between_rare_commits(interval_s: int) -> None:
+    for burst_s in range(0, interval_s, 10):
+        found = delays(
+            lambda time_s, burst_s=burst_s: 10_000 if 0 <= time_s - burst_s <= 50 else 10,
+            lambda time_s: 20 * interval_s if time_s % interval_s == 0 else 0,
+            until_s=8 * interval_s,
+            interval_s=interval_s,
+        )
+        assert not warned_s(found, interval_s)
+
+
+@pytest.mark.parametrize("interval_s", [300, 900, 3600])
+@pytest.mark.parametrize("share", [0.25, 0.5, 0.9])
+def test_rare_commits_do_not_hide_the_growth(interval_s: int, share: float) -> None:
+    until_s = 12 * interval_s
     found = delays(
-        lambda time_s: 10_000 if time_s <= 50 else 10,
-        lambda time_s: 4000 if time_s % 200 == 0 else 0,
-        until_s=7200,
+        lambda _: 300,
+        lambda time_s: int(30 * interval_s * share) if time_s % interval_s == 0 else 0,
+        until_s=until_s,
+        interval_s=interval_s,
     )
-    assert not warned_s(found, interval_s=200)
+    assert set(warned_s(found, interval_s)) >= set(range(11 * interval_s + 200, until_s, 10))
+
+
+def test_a_long_interval_keeps_few_looks() -> None:
+    trend = Trend()
+    for time_s in range(0, DAY_S, 10):
+        trend.delay(time_s, None, now_s=time_s, interval_s=DAY_S // 4)
+    assert len(trend.looks) <= LOOKS_MAX + 2
 
 
 def test_the_warning_ends_while_the_backlog_shrinks() -> None:
@@ -79,6 +102,7 @@ def test_a_day_of_harmless_backlogs(seed: int) -> None:
             lambda time_s: rng.randrange(20) + bursts.get(time_s, 0),
             lambda time_s: 20 * commit_s if time_s % commit_s == 0 else 0,
             until_s=DAY_S,
+            interval_s=commit_s,
         )
     )
     assert max(each.age_s for _, each in found) > GROWING_S

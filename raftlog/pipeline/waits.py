@@ -90,7 +90,9 @@ class WaitWatch:
             with suppress(ClientError):
                 return self._look(job, topics)
         elif job.lag_s is not None:  # Only the work sees a source outside the cluster.
-            delay = self._meter.trend.delay(job.lag_s, job.lag_records, now_s=self._begin_look())
+            delay = self._meter.trend.delay(
+                job.lag_s, job.lag_records, now_s=self._begin_look(), interval_s=job.run.interval_s
+            )
             return replace(job.run, delay=delay)
         return job.run
 
@@ -127,7 +129,7 @@ class WaitWatch:
         return replace(
             job.run,
             waits=self._clock.waits(offsets, backlogs, now_s=now_s),
-            delay=self._meter.delay(due, now_s=now_s),
+            delay=self._meter.delay(due, now_s=now_s, interval_s=job.run.interval_s),
         )
 
     def _committed(self, job: JobStatus) -> dict[TopicPartition, Offset]:
