@@ -88,10 +88,12 @@ class Trend:
             self._first = look
             self._looks.clear()
         # The memory must not depend on how often somebody asks.
-        if not self._looks or now_s - self._looks[-1].time_s >= compared_s / LOOKS_MAX:
-            self._looks.append(look)
-        # A steady delay can go without a new low for a while, by chance.
-        has_grown = age_s - self._first.age_s > LATE_AFTER_S
+        spacing_s = compared_s / LOOKS_MAX
+        if len(self._looks) > 1 and self._looks[-1].time_s - self._looks[-2].time_s < spacing_s:
+            self._looks.pop()
+        self._looks.append(look)
+        # A steady delay can go without a new low for a while, and it rises between two commits.
+        has_grown = age_s - self._first.age_s > max(LATE_AFTER_S, COMPARED_INTERVALS * interval_s)
         return Delay(age_s, now_s - self._first.time_s if has_grown else 0)
 
     def _is_low(self, look: Look) -> bool:

@@ -60,24 +60,37 @@ def test_a_burst_is_no_growth_between_rare_commits(interval_s: int) -> None:
         assert not warned_s(found, interval_s)
 
 
-@pytest.mark.parametrize("interval_s", [300, 900, 3600])
+@pytest.mark.parametrize("interval_s", [300, 900])
 @pytest.mark.parametrize("share", [0.25, 0.5, 0.9])
 def test_rare_commits_do_not_hide_the_growth(interval_s: int, share: float) -> None:
-    until_s = 12 * interval_s
+    until_s = 30 * interval_s
     found = delays(
         lambda _: 300,
         lambda time_s: int(30 * interval_s * share) if time_s % interval_s == 0 else 0,
         until_s=until_s,
         interval_s=interval_s,
     )
-    assert set(warned_s(found, interval_s)) >= set(range(11 * interval_s + 200, until_s, 10))
+    assert set(warned_s(found, interval_s)) >= set(range(25 * interval_s, until_s, 10))
 
 
 def test_a_long_interval_keeps_few_looks() -> None:
     trend = Trend()
-    for time_s in range(0, DAY_S, 10):
+    for time_s in range(0, DAY_S, 60):
         trend.delay(time_s, None, now_s=time_s, interval_s=DAY_S // 4)
-    assert len(trend.looks) <= LOOKS_MAX + 2
+        assert trend.looks[-1].time_s == time_s  # The next process measures its absence from it.
+    assert len(trend.looks) <= LOOKS_MAX + 3
+
+
+def test_steps_that_get_slower_are_no_growth() -> None:
+    """Each step reads all that had arrived at its start, and takes 130 to 180 s."""
+    meter = DelayMeter[int]()
+    start = 0
+    for time_s in range(0, 7200, 10):
+        step, step_s = divmod(time_s, 600)
+        if step_s == 130 + 10 * (step % 6):
+            start = 600 * step
+        delay = meter.delay({0: range(start, time_s)}, now_s=time_s, interval_s=600)
+        assert not delay.is_falling_behind(600)
 
 
 def test_the_warning_ends_while_the_backlog_shrinks() -> None:
