@@ -23,8 +23,6 @@ from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, 
 TIMESTAMPS: Final = [pa.timestamp(unit, "UTC") for unit in ("us", "ms", "s", "ns")]
 # This decimal holds every long, and most doubles.
 ROOMY_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 18)
-# A decimal that is widened gets at least this scale. It leaves 29 digits before the point.
-WIDENED_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 9)
 LARGE_NUMBER: Final = 2**63 + 1  # Only a decimal holds it, and such a decimal holds every long.
 NAMES: Final = {pa.bool_(): "boolean", pa.binary(): "binary", pa.date32(): "date"}
 
@@ -143,12 +141,18 @@ def _type_for_value(current: Type, value: Any) -> Type:
     if types.is_nested(own):
         return own if current == UNKNOWN else JSON
     for candidate in _candidates(current, own, value):
-        try:
-            lenient_parser(candidate)(value)
-        except Mismatch:
-            continue
-        return candidate
+        if holds(candidate, value):
+            return candidate
     return JSON if types.is_nested(current) else pa.string()
+
+
+def holds(kind: Type, value: Any) -> bool:
+    """True if a column that is declared with this type takes the value."""
+    try:
+        lenient_parser(kind)(value)
+    except Mismatch:
+        return False
+    return True
 
 
 def _candidates(current: Type, own: Type, value: Any) -> Iterator[Type]:
@@ -161,10 +165,8 @@ def _candidates(current: Type, own: Type, value: Any) -> Iterator[Type]:
     elif is_number(current):
         yield current  # A declared type also takes a number in a string.
         if is_number_in_json and types.is_decimal(current):
-            # Sums of doubles are not exact, so money stays a decimal. A large table can't be
-            # widened again, so it gets room for later values.
-            least = WIDENED_DECIMAL if current.scale < WIDENED_DECIMAL.scale else current
-            yield from filter(None, [decimal_with(least, value)])
+            # Sums of doubles are not exact, so money stays a decimal.
+            yield from filter(None, [decimal_with(current, value)])
         if is_number_in_json and not types.is_floating(current):
             yield common_type(current, own)
         yield from (pa.float64(), ROOMY_DECIMAL)

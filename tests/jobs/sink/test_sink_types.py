@@ -72,15 +72,22 @@ def test_the_first_record_does_not_make_a_table_narrow(
 
 
 @pytest.mark.soak_except(lake="delta")
-def test_a_decimal_with_more_digits_stays_a_decimal(admin: Admin, topic_with, lake):
-    large = 25 * 10**19 + 1  # 250 ether, in wei.
-    topic = topic_with(json.dumps({"net": large}))
+@pytest.mark.parametrize(
+    ("numbers", "kind"),
+    [
+        ([2**64, "17.99", "0.30000000000000004"], pa.decimal128(38, 18)),
+        ([25 * 10**21, "0.30000000000000004"], pa.float64()),
+        ([10**30 + 1, "17.99", "17.991"], pa.decimal128(38, 3)),
+    ],
+)
+def test_a_decimal_gets_the_roomiest_exact_type(admin: Admin, topic_with, lake, numbers, kind):
+    topic = topic_with(json.dumps({"net": numbers[0]}))
     lake.sink(topic)
-    for number in ("17.99", "17.991", 1000 * large):
+    for number in numbers[1:]:
         admin.produce(topic, [f'{{"net": {number}}}'])
         lake.sink(topic)
-    assert lake.column("net") == [large, Decimal("17.99"), Decimal("17.991"), 1000 * large]
-    assert lake.column("net")[-1].as_tuple().exponent == -9  # That leaves room for later values.
+    assert lake.read().schema.field("net").type == kind
+    assert [Decimal(str(each)) for each in lake.column("net")] == list(map(Decimal, numbers))
 
 
 @pytest.mark.soak_except(lake="delta")

@@ -28,7 +28,7 @@ from ..stores.store import Store
 from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
 from .reading import Growth, LayoutReader, RowMisfit, advice_for, several_types
 from .retyping import changed_partition_column, changes_between, retyped_rows
-from .widening import widened
+from .widening import widenings
 
 # The same number of records decides the types, whether they arrive at once or one by one.
 YOUNG_ROWS_MAX: Final = SAMPLE_DEFAULT
@@ -203,9 +203,11 @@ class ColumnChoice:
             if attempt in tried or not is_unchanged:
                 continue
             tried.add(attempt)
-            wider = layout.with_fields(part, widened(fields, misfit))
-            if wider != layout and self._is_young() and self._obstacle(wider) is None:
-                layout = wider
+            for wider_fields in widenings(fields, misfit):
+                wider = layout.with_fields(part, wider_fields)
+                if wider != layout and self._is_young() and self._obstacle(wider) is None:
+                    layout = wider
+                    break
         self._adopt(layout)
         return layout != before
 

@@ -8,22 +8,33 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.tables.formats.evolution import Renaming
-from raftlog.tables.formats.misfits import Misfit, wider_type
+from raftlog.tables.formats.misfits import ROOMY_DECIMAL, Misfit, holds, wider_type
 from raftlog.tables.formats.places import covers, simple_types, type_at, with_name_at, with_type_at
-from raftlog.tables.formats.types import JSON, MIXED, UNKNOWN
+from raftlog.tables.formats.types import JSON, MIXED, UNKNOWN, Type
 
 from ..stores.layout import Fields, Place, column_type
 
 
-def widened(fields: Fields, misfit: Misfit) -> Fields:
-    """Return the fields with a wider type of the same kind for a misfit, if there is one."""
+def widenings(fields: Fields, misfit: Misfit) -> list[Fields]:
+    """Return the fields with each wider type that holds a misfit, the best first.
+
+    The caller takes the first that also holds the stored rows.
+    """
     if covers(frozenset(fields.declared), misfit.place):
-        return fields
-    current = type_at(fields.type, misfit.place)
+        return []
+    kinds = _wider_types(type_at(fields.type, misfit.place), misfit)
+    return [fields._replace(type=with_type_at(fields.type, misfit.place, kind)) for kind in kinds]
+
+
+def _wider_types(current: Type, misfit: Misfit) -> list[Type]:
     wider = wider_type(current, misfit)
     if wider is None:
-        return fields
-    return fields._replace(type=with_type_at(fields.type, misfit.place, wider))
+        return []
+    if misfit.is_evolved or not (types.is_decimal(current) and types.is_decimal(wider)):
+        return [wider]
+    # A large table can't be widened again. So a type with room for later fractions comes first.
+    roomy = ROOMY_DECIMAL if wider.scale < ROOMY_DECIMAL.scale else wider
+    return [kind for kind in (roomy, pa.float64(), wider) if holds(kind, misfit.value)]
 
 
 def renamed(fields: Fields, renamings: Iterable[Renaming]) -> Fields:
