@@ -250,7 +250,7 @@ CAUSES: Final[Mapping[Cause, Entry]] = {
     Cause.FALLS_BEHIND: _warning(
         Form.ALERT,
         "Records arrive faster than they are done: the age of the oldest has kept growing for "
-        "five minutes, and the backlog does not shrink.",
+        "at least five minutes, and the backlog does not shrink.",
         "records",
         "waited_s",
     ),
