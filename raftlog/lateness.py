@@ -26,6 +26,8 @@ COMPARED_INTERVALS: Final = 2
 GROWING_INTERVALS: Final = 4
 LOOKS_MAX: Final = 240
 AGE_PRECISION: Final = 0.01  # This bounds the arrivals that a long backlog needs.
+# The age drops by the time between two arrivals. A drop that is too deep would be a new low.
+ARRIVAL_STEP_S_MAX: Final = 180.0
 
 
 @dataclass(frozen=True)
@@ -163,6 +165,7 @@ def _first_arrival_s(arrivals: deque[_Arrival], due: range, now_s: float) -> flo
         arrivals.append(_Arrival(due.stop, now_s))
     age_s = now_s - arrivals[0].time_s
     last = arrivals[-1]
-    if due.stop > last.end and now_s - last.time_s >= AGE_PRECISION * age_s:
+    step_s = min(AGE_PRECISION * age_s, ARRIVAL_STEP_S_MAX)
+    if due.stop > last.end and now_s - last.time_s >= step_s:
         arrivals.append(_Arrival(due.stop, now_s))
     return arrivals[0].time_s

@@ -43,6 +43,11 @@ def test_a_growing_age_is_a_warning_from_five_minutes_on(read_count: int, first_
     assert GROWING_S <= times_s[0] == first_s
 
 
+def test_the_warning_lasts_through_a_weekend() -> None:
+    times_s = warned_s(delays(lambda _: 30, lambda _: 15, until_s=3 * DAY_S))
+    assert times_s == list(range(times_s[0], 3 * DAY_S, 10))
+
+
 def test_commits_do_not_hide_the_growth() -> None:
     found = delays(lambda _: 30, lambda time_s: 90 if time_s % 60 == 0 else 0, until_s=3600)
     assert len(warned_s(found, interval_s=60)) > 300
