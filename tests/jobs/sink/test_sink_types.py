@@ -75,13 +75,14 @@ def test_the_first_record_does_not_make_a_table_narrow(
 @pytest.mark.parametrize(
     ("numbers", "kind"),
     [
-        ([2**64, "17.99", "0.30000000000000004"], pa.decimal128(38, 18)),
-        ([25 * 10**21, "0.30000000000000004"], pa.float64()),
+        (["12345678901234567.89", "17.991", "0.30000000000000004"], pa.decimal128(38, 18)),
+        ([2**64 + 1, "17.99", 25 * 10**19 + 1], pa.decimal128(38, 2)),
+        ([10**19, "0.5", "1.4285714285714285e-05"], pa.float64()),
         ([10**30 + 1, "17.99", "17.991"], pa.decimal128(38, 3)),
     ],
 )
 def test_a_decimal_gets_the_roomiest_exact_type(admin: Admin, topic_with, lake, numbers, kind):
-    topic = topic_with(json.dumps({"net": numbers[0]}))
+    topic = topic_with(f'{{"net": {numbers[0]}}}')
     lake.sink(topic)
     for number in numbers[1:]:
         admin.produce(topic, [f'{{"net": {number}}}'])

@@ -32,9 +32,11 @@ def _wider_types(current: Type, misfit: Misfit) -> list[Type]:
         return []
     if misfit.is_evolved or not (types.is_decimal(current) and types.is_decimal(wider)):
         return [wider]
-    # A large table can't be widened again. So a type with room for later fractions comes first.
-    roomy = ROOMY_DECIMAL if wider.scale < ROOMY_DECIMAL.scale else wider
-    return [kind for kind in (roomy, pa.float64(), wider) if holds(kind, misfit.value)]
+    # A large table can't be widened again, so types with room for later fractions come first.
+    kinds = [pa.float64(), wider]
+    if current.scale > 0:  # This may be money, and sums of doubles are not exact.
+        kinds.insert(0, ROOMY_DECIMAL if wider.scale < ROOMY_DECIMAL.scale else wider)
+    return [kind for kind in kinds if holds(kind, misfit.value)]
 
 
 def renamed(fields: Fields, renamings: Iterable[Renaming]) -> Fields:
