@@ -24,7 +24,7 @@ COMPARED_SHARE: Final = 0.8
 # with the previous commit too, and the growth must outlast the first commit after those looks.
 COMPARED_INTERVALS: Final = 2
 GROWING_INTERVALS: Final = 4
-LOOKS_MAX: Final = 240
+LOOKS_MAX: Final = 240  # About this many are kept. A job's report carries them.
 AGE_PRECISION: Final = 0.01  # This bounds the arrivals that a long backlog needs.
 # The age drops by the time between two arrivals. A drop that is too deep would be a new low.
 ARRIVAL_STEP_S_MAX: Final = 180.0

@@ -105,6 +105,19 @@ def test_the_warning_outlasts_a_deployment_until_the_backlog_shrinks(job: Job, d
     assert not any(job.work(400, read=60)[25:])
 
 
+def test_rare_commits_hide_no_growth_across_restarts(job: Job) -> None:
+    interval_s = 600
+    warnings = []
+    for _ in range(7):
+        for _ in range(0, interval_s, STEP_S):
+            job.wait(STEP_S, written=2)
+            warnings.append(job.is_warned(run=Run(interval_s=interval_s)))
+        job.offset += interval_s // STEP_S  # Half of what has arrived.
+        job.restart()
+    assert not any(warnings[: 4 * interval_s // STEP_S])
+    assert all(warnings[6 * interval_s // STEP_S :])
+
+
 def unknown_lag(job: Job) -> dict[str, Any]:
     """A new sink or query knows its own lag only once it has caught up."""
     return {"lag_s": None} if job.kind == "sink" else {}
