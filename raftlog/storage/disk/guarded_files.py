@@ -8,6 +8,9 @@ as on a failed disk. A directory stays lost even if it is put back.
 - An operation on a path checks the lock first.
 - A write to an open file checks it first, and a sync checks it afterwards. These operations can't
   reach another cluster's files, so those of one millisecond share a check.
+
+An operation that was handed to a thread before the loss still ends. It reaches a new directory only
+if that is put in place between the check and the thread's start.
 """
 
 from __future__ import annotations
