@@ -16,7 +16,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.config.node import Settings
 from raftlog.core.archive.segments import ArchiveName
 from raftlog.core.archive.state import DeletedTopic, is_topic_name
-from raftlog.core.controller.auto_replication import DEFAULT_FACTOR
+from raftlog.core.metadata.chosen_settings import DEFAULT_FACTOR
 from raftlog.core.metadata.entities import Topic
 from raftlog.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.core.metadata.image import MetadataImage

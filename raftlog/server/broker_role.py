@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from raftlog.broker.cluster.auto_topics import AutoTopics
 from raftlog.broker.cluster.controller_channel import ControllerChannel
 from raftlog.broker.cluster.dynamic_settings import DynamicSettings
+from raftlog.broker.cluster.first_brokers import FirstBrokers
 from raftlog.broker.cluster.internal_replicas import InternalReplicas
 from raftlog.broker.cluster.lifecycle import BrokerLifecycle
 from raftlog.broker.cluster.metadata import MetadataFollower
@@ -46,17 +47,16 @@ from raftlog.broker.transactions.verification import (
     TransactionVerifier,
 )
 from raftlog.config.node import Endpoint, Settings
+from raftlog.core.metadata.chosen_settings import setting_features
 from raftlog.core.metadata.features import (
     ARCHIVE_FEATURE,
     CASELESS_FEATURE,
-    CHOSEN_RETENTION_FEATURE,
     DISK_FEATURE_PREFIX,
     FAULTS_LEVEL,
     LOG_REPORTS_FEATURE,
     LOGIN_FEATURE_PREFIX,
     MACHINE_FEATURE_PREFIX,
     MIRROR_FEATURE,
-    NO_RETENTION_FEATURE,
     PROBES_FEATURE,
     REPAIR_FEATURE,
     RESIGNS_FEATURE,
@@ -185,8 +185,15 @@ class BrokerRole:
             replicas=self.replicas,
             controller=self.channel,
         )
+        self._first_brokers = FirstBrokers(
+            settings, metadata=metadata, controllers=controllers, clock=environment.clock
+        )
         self.auto_topics = AutoTopics(
-            settings, metadata=metadata, channel=self.channel, clock=environment.clock
+            settings,
+            metadata=metadata,
+            channel=self.channel,
+            clock=environment.clock,
+            before_creating_topics=self._first_brokers.wait,
         )
         self._internal_replicas = InternalReplicas(
             settings, metadata=metadata, channel=self.channel, clock=environment.clock
@@ -478,6 +485,7 @@ class BrokerRole:
         self.forwarding = forwarding = Forwarding(
             settings,
             {api.key: api for api in APIS if api.is_forwarded},
+            before_creating_topics=self._first_brokers.wait,
             channel=self.channel,
             metadata=metadata,
         )
@@ -639,7 +647,7 @@ class BrokerRole:
         if machine := self._dynamic.static.broker_machine:
             names.append(MACHINE_FEATURE_PREFIX + machine)
         static = self._dynamic.static
-        names.append(CHOSEN_RETENTION_FEATURE if static.has_retention else NO_RETENTION_FEATURE)
+        names += setting_features(static)
         if static.log_flush_shared_disk and static.log_flush_interval_messages == 1:
             names.append(DISK_FEATURE_PREFIX + static.log_flush_shared_disk)
         if (login := broker_login(static)) is not None:

@@ -10,5 +10,6 @@ producer_ids.py         gets producer ids from the controller, in blocks
 producer_churn.py       counts the producer ids that each client takes
 own_topics.py           the internal topics, and the settings with which each is created
 auto_topics.py          creates topics on first use
+first_brokers.py        delays the first topic while the brokers of a new cluster register
 internal_replicas.py    adds replicas to the internal topics when the cluster grows
 """

@@ -12,7 +12,7 @@ that are still missing when the cluster grows.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from raftlog.background import BackgroundTasks
@@ -52,6 +52,7 @@ class AutoTopics:
         metadata: MetadataFollower,
         channel: ControllerRequests,
         clock: Clock,
+        before_creating_topics: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._settings = settings
         self._metadata = metadata
@@ -63,6 +64,7 @@ class AutoTopics:
         # When the controller refused that attempt. A controller that is down refuses nothing.
         self._refused_ms: dict[TopicName, int] = {}
         self._background = BackgroundTasks()
+        self._before_creating_topics = before_creating_topics
 
     def create(self, names: Iterable[TopicName]) -> None:
         """Begin to create topics.
@@ -191,6 +193,8 @@ class AutoTopics:
 
     async def _topic(self, name: TopicName) -> dict[str, Any]:
         """Return the entry of a topic in a CreateTopics request."""
+        if name not in OWN_TOPICS and self._before_creating_topics is not None:
+            await self._before_creating_topics()
         settings = with_auto_replication(self._settings, self._metadata.image)
         partition_count = settings.num_partitions
         replication_factor = settings.default_replication_factor

@@ -6,16 +6,32 @@ A machine counts if it has a registered broker, also a fenced one.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
 
-from raftlog.config.node import Settings
+from raftlog.config.node import KEYS, Settings
+from raftlog.core.metadata.chosen_settings import (
+    DEFAULT_FACTOR,
+    OFFSETS_FACTOR,
+    REPLICATION_SETTINGS,
+    chosen_by_brokers,
+)
 from raftlog.core.metadata.configs import BrokerConfigs
 from raftlog.core.metadata.entities import machine_count
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import AUTO_REPLICATION, REPLICATION_MAX
 
-DEFAULT_FACTOR: Final = "default.replication.factor"
-OFFSETS_FACTOR: Final = "offsets.topic.replication.factor"
+
+def with_brokers_choices(settings: Settings, image: MetadataImage) -> Settings:
+    """Return the controller's settings, completed by the replication that the brokers have chosen.
+
+    If the brokers differ, the lowest value counts.
+    """
+    chosen = {
+        name: min(map(KEYS[name].parse, values))
+        for name, values in chosen_by_brokers(image).items()
+        if name in REPLICATION_SETTINGS and name not in settings.given
+    }
+    changes = {KEYS[name].field: value for name, value in chosen.items()}
+    return replace(settings, given=settings.given.union(chosen), **changes) if chosen else settings
 
 
 def with_auto_replication(settings: Settings, image: MetadataImage) -> Settings:
@@ -56,15 +72,27 @@ def auto_factors(settings: Settings, image: MetadataImage) -> dict[str, int]:
     }
 
 
+def wants_more_brokers(settings: Settings, image: MetadataImage) -> bool:
+    """True if the cluster is new, and another machine would give its first topic a replica."""
+    return (
+        machine_count(image.brokers.values()) < REPLICATION_MAX
+        and _is_first_start(image)
+        and DEFAULT_FACTOR in auto_factors(settings, image)
+    )
+
+
+def _is_first_start(image: MetadataImage) -> bool:
+    """True until a user's topic exists."""
+    return all(name.startswith("_") for name in image.topics)
+
+
 def _awaited_voters(settings: Settings, image: MetadataImage) -> int:
     """Return the number of voters whose brokers have yet to register for the first time.
 
-    Without them, the first topic would have too few replicas for good. The first start is over
-    when a user's topic exists. A voter that has no broker registers as a controller.
+    Without them, the first topic would have too few replicas for good. A voter that has no broker
+    registers as a controller.
     """
-    if not (settings.is_broker and settings.is_controller):
-        return 0
-    if any(not name.startswith("_") for name in image.topics):
+    if not (settings.is_broker and settings.is_controller and _is_first_start(image)):
         return 0
     voters = {voter.node_id for voter in settings.voters}
     return len(voters.difference(image.brokers, image.controllers))

@@ -8,18 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from raftlog.config.node import Settings
-from raftlog.core.controller.auto_replication import DEFAULT_FACTOR, with_auto_replication
+from raftlog.config.node import RETENTION_SETTINGS, Settings
+from raftlog.core.controller.auto_replication import with_auto_replication, with_brokers_choices
 from raftlog.core.controller.configs import without_elrs
 from raftlog.core.decision import Decision
 from raftlog.core.metadata import records as r
+from raftlog.core.metadata.chosen_settings import DEFAULT_FACTOR, chosen_by_brokers
 from raftlog.core.metadata.configs import RETENTION, UNCHOSEN, BrokerConfigs
 from raftlog.core.metadata.entities import EMPTY, machine_count
-from raftlog.core.metadata.features import (
-    CHOSEN_RETENTION_FEATURE,
-    MIN_ISR_CONFIG,
-    NO_RETENTION_FEATURE,
-)
+from raftlog.core.metadata.features import MIN_ISR_CONFIG, SETTINGS_FEATURE
 from raftlog.core.metadata.image import MetadataImage
 from raftlog.ids import AUTO_REPLICATION, GROUP_METADATA_TOPIC, REPLICATION_MAX
 
@@ -42,21 +39,22 @@ def _retention(image: MetadataImage, stored: Mapping[str, str]) -> Iterator[tupl
 
     Otherwise a broker of Kafka or of an earlier release would delete what is older than a week.
     """
-    features = {name for broker in image.brokers.values() for name in broker.features}
-    if CHOSEN_RETENTION_FEATURE in features:
+    is_reported = any(SETTINGS_FEATURE in broker.features for broker in image.brokers.values())
+    if not chosen_by_brokers(image).keys().isdisjoint(RETENTION_SETTINGS):
         if stored.get(RETENTION) == UNCHOSEN[RETENTION]:
             yield RETENTION, None
-    elif NO_RETENTION_FEATURE in features and RETENTION not in stored:
+    elif is_reported and RETENTION not in stored:
         yield RETENTION, UNCHOSEN[RETENTION]
 
 
 def _replication(
-    image: MetadataImage, settings: Settings, stored: Mapping[str, str]
+    image: MetadataImage, own: Settings, stored: Mapping[str, str]
 ) -> Iterator[tuple[str, str]]:
     """Raise the minimum ISR when the third machine has registered.
 
     `auto.replication.factor` rises with it, so an operator's later minimum is never undone.
     """
+    settings = with_brokers_choices(own, image)
     # The configs of this node alone would hide the result.
     common = BrokerConfigs.of(settings, image, settings.node_id).common
     configs = BrokerConfigs(settings, EMPTY, common)
@@ -64,18 +62,23 @@ def _replication(
     factor = min(machine_count(image.brokers.values()), REPLICATION_MAX)
     if not 0 < in_force.auto_replication_factor < factor:
         return
+    minimum = factor - 1
     if configs.is_chosen(AUTO_REPLICATION):
         yield AUTO_REPLICATION, str(factor)
     else:
         has_fewer = (
             DEFAULT_FACTOR in settings.given and settings.default_replication_factor < factor
         )
-        is_settled = AUTO_REPLICATION in stored or MIN_ISR_CONFIG in settings.given
-        if factor < REPLICATION_MAX or has_fewer or is_settled:
+        is_settled = AUTO_REPLICATION in stored or MIN_ISR_CONFIG in own.given
+        # During an upgrade, a broker that has yet to report its settings may have chosen a value.
+        are_reported = all(SETTINGS_FEATURE in each.features for each in image.brokers.values())
+        if factor < REPLICATION_MAX or has_fewer or is_settled or not are_reported:
             return
+        if MIN_ISR_CONFIG in settings.given:
+            # A new cluster has stored its controller's minimum, which hides that of the brokers.
+            minimum = settings.min_insync_replicas
         yield AUTO_REPLICATION, UNCHOSEN[AUTO_REPLICATION]
 
-    minimum = factor - 1
     if in_force.min_insync_replicas < minimum and not _would_stop(image, settings, minimum):
         yield MIN_ISR_CONFIG, str(minimum)
 
@@ -88,7 +91,7 @@ def _would_stop(image: MetadataImage, settings: Settings, minimum: int) -> bool:
     """
     offsets_grow = with_auto_replication(settings, image).offsets_topic_replication_factor > minimum
     return any(
-        len(partition.replicas) == minimum
+        1 < len(partition.replicas) <= minimum
         for name, topic in image.topics.items()
         if MIN_ISR_CONFIG not in image.topic_configs(name)
         and not (name == GROUP_METADATA_TOPIC and offsets_grow)

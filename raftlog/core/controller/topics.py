@@ -18,7 +18,7 @@ from raftlog.config.node import Settings
 from raftlog.config.topic import KEYS, check, check_together
 from raftlog.config.types import text_of
 from raftlog.core.controller import archive, first_epochs, mirrors
-from raftlog.core.controller.auto_replication import with_auto_replication
+from raftlog.core.controller.auto_replication import with_auto_replication, with_brokers_choices
 from raftlog.core.controller.placement import Rng, place
 from raftlog.core.decision import Deciding, Decision, gathered
 from raftlog.core.metadata import records as r
@@ -306,7 +306,8 @@ def _automatic_assignments(
     if partitions < -1 or partitions == 0:
         raise InvalidPartitions("Number of partitions was set to an invalid non-positive value.")
     if factor == -1:
-        factor = with_auto_replication(settings, image).default_replication_factor
+        chosen = with_brokers_choices(settings, image)
+        factor = with_auto_replication(chosen, image).default_replication_factor
     partitions = settings.num_partitions if partitions == -1 else partitions
     if partitions > PARTITIONS_PER_REQUEST_MAX:
         raise error_for(

@@ -10,6 +10,7 @@ history.py        past unclean elections and topic deletions
 persistent.py     the immutable mapping that lets images share their content
 features.py       feature levels, and the range that this release supports
 configs.py        the effective configs of brokers and topics
+chosen_settings.py  the settings that brokers report to the controller
 shared_disk.py    when only the leader flushes, because the replicas share a disk
 acls.py           ACL filters, and the matching of hosts
 events.py         the events of one entry, for `raftlog cluster history`

@@ -50,10 +50,9 @@ ARCHIVE_FEATURE: Final = "raftlog.archive"
 RESTORE_POINTS_FEATURE: Final = "raftlog.archive.moments"
 # The broker has `log.remote.storage.enable` set.
 TIERS_NEW_TOPICS_FEATURE: Final = "raftlog.archive.new.topics"
-# The settings of the broker choose a retention time, or they choose none. A broker of Kafka or of
-# an earlier release lists neither.
-CHOSEN_RETENTION_FEATURE: Final = "raftlog.retention.chosen"
-NO_RETENTION_FEATURE: Final = "raftlog.retention.none"
+# The broker reports its settings, unlike one of Kafka or of 0.8.0. See chosen_settings.py.
+SETTINGS_FEATURE: Final = "raftlog.settings"
+SETTING_FEATURE_PREFIX: Final = "raftlog.setting."  # NAME=VALUE follows.
 MACHINE_FEATURE_PREFIX: Final = "raftlog.machine."  # The value of `broker.machine` follows.
 DISK_FEATURE_PREFIX: Final = "raftlog.disk."  # The value of `log.flush.shared.disk` follows.
 # The SCRAM mechanism and the user with which the broker logs in to other brokers follow.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -11,6 +11,7 @@ from raftlog.broker.cluster.metadata import MetadataFollower
 from raftlog.config.node import Settings
 from raftlog.errors import ApiError, RequestTimedOut
 from raftlog.network.connection import RequestContext, Response
+from raftlog.protocol.apis import ApiKey
 from raftlog.protocol.messages import Fields, decode_response_in_steps
 from raftlog.server.answers import awaited, error_fields, response_of, with_decoded
 from raftlog.server.dispatch.api import NO_VERSION, Api, Shown
@@ -37,12 +38,14 @@ class Forwarding:
         *,
         channel: ControllerChannel,
         metadata: MetadataFollower,
+        before_creating_topics: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """`apis` has the APIs that brokers forward, by their keys."""
         self._settings = settings
         self._apis = apis
         self._channel = channel
         self._metadata = metadata
+        self._before_creating_topics = before_creating_topics
         self.own_controller: Router | None = None  # None if this node runs no controller.
 
     def limits(self, versions: Mapping[int, tuple[int, int]]) -> Mapping[int, tuple[int, int]]:
@@ -71,6 +74,8 @@ class Forwarding:
         self, context: RequestContext, request: Fields, *, body: bytes
     ) -> Response:
         """As `forward`, for a request whose `body` is decoded already."""
+        if context.api_key == ApiKey.CREATE_TOPICS and self._before_creating_topics is not None:
+            await self._before_creating_topics()
         before = self._metadata.image
         try:
             frame, is_repeat = await self._channel.forward(
