@@ -207,3 +207,31 @@ def test_a_running_group_skips_nothing_of_new_partitions(cluster: Cluster, clien
         with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
             admin.add_partitions("t", total=2)
         read(write(b"added", 2, partition=1))
+
+
+@pytest.mark.parametrize(
+    "protocol", [{"heartbeat.interval.ms": 100}, {"group.protocol": "consumer"}], ids=str
+)
+def test_a_group_that_never_commits_reads_an_added_partition_once(
+    cluster: Cluster, protocol: dict[str, Any]
+) -> None:
+    settings = protocol | {"enable.auto.commit": False}
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
+
+    def write(value: bytes, partition: int) -> None:
+        producer.produce("t", value, partition=partition)
+        assert producer.flush(WAIT_S) == 0
+
+    def first_read(partition: int) -> bytes:
+        """Write until the group, which starts at the end, gets a record."""
+        return eventually(lambda: write(b"fresh", partition) or poll())[0]
+
+    with librdkafka_group(cluster.bootstrap_servers, settings) as poll:
+        first_read(0)
+        with Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
+            admin.add_partitions("t", total=2)
+        eventually(lambda: len(producer.list_topics("t", WAIT_S).topics["t"].partitions) == 2)
+        write(b"added", 1)
+        eventually(lambda: b"added" in poll())
+    with librdkafka_group(cluster.bootstrap_servers, settings) as poll:
+        assert first_read(1) == b"fresh"

@@ -6,7 +6,11 @@ import pytest
 from group_world import GROUP, World, image_of, subscription
 from msgspec.structs import replace
 
+from raftlog.core.coordinators.groups.classic.requests import MemberIdentity
+from raftlog.core.coordinators.groups.consumer.requests import HeartbeatReply
+from raftlog.core.coordinators.groups.members import LEAVE_EPOCH
 from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
+from raftlog.core.coordinators.groups.provisional import READ_MS
 from raftlog.core.coordinators.steps import completed
 from raftlog.core.metadata.first_epochs import PREFIX
 from raftlog.core.metadata.persistent import PersistentMap
@@ -165,3 +169,125 @@ def test_a_group_may_drop_its_subscription_while_the_topic_is_missing() -> None:
     world.set_topics({"t": 1, "other": 1})
     assert stored(world) == [0, None, None, None]
     assert world.heartbeat("a") is ErrorCode.none
+
+
+def reading_a_new_partition(protocol: str) -> World:
+    """Return a group without commits, whose member `a` was just assigned the added partition 2."""
+    world = running(protocol)
+    world.set_topics({"t": 3})
+    world.wait(1)
+    if protocol == "classic":
+        rebalance(world, [0, 1, 2])
+    keep_running(world, protocol, 3000)
+    return world
+
+
+def keep_running(world: World, protocol: str, duration_ms: int) -> None:
+    for _ in range(duration_ms // 1000):
+        world.wait(1000)
+        if protocol == "classic":
+            assert world.heartbeat("a") is ErrorCode.none
+        else:
+            assert isinstance(world.beat("a"), HeartbeatReply)
+
+
+def close(world: World, protocol: str) -> None:
+    if protocol == "classic":
+        world.leave(MemberIdentity(world.client("a").member_id, None))
+    else:
+        world.beat("a", epoch=LEAVE_EPOCH)
+
+
+@EACH_PROTOCOL
+@pytest.mark.parametrize("moves", [False, True])
+def test_a_group_that_never_commits_loses_the_offset_when_it_stops(
+    protocol: str, moves: bool
+) -> None:
+    world = reading_a_new_partition(protocol)
+    if moves:
+        world.failover()
+    close(world, protocol)
+    assert stored(world) == [None] * 4
+    world.failover()
+    assert fetched(world) == [None] * 4
+
+
+@EACH_PROTOCOL
+def test_the_offset_outlasts_a_crash_and_a_new_coordinator(protocol: str) -> None:
+    world = reading_a_new_partition(protocol)
+    keep_running(world, protocol, READ_MS)
+    world.failover()
+    keep_running(world, protocol, READ_MS + 1000)
+    world.wait(50_000)  # The session ends.
+    assert world.shard.require(GROUP).is_empty
+    world.failover()
+    assert fetched(world) == [None, None, 0, None]
+
+
+@pytest.mark.parametrize(
+    ("duration_ms", "owned", "expected"), [(0, [], 0), (READ_MS, [], None), (READ_MS, [2], 0)]
+)
+def test_a_rebalance_deletes_the_offset_of_a_partition_that_was_read_and_given_up(
+    duration_ms: int, owned: list[int], expected: int | None
+) -> None:
+    world = reading_a_new_partition("classic")
+    keep_running(world, "classic", duration_ms)
+    rebalance(world, [0, 1, 2], owned=owned)
+    assert fetched(world) == [None, None, expected, None]
+
+
+@pytest.mark.parametrize(("duration_ms", "expected"), [(0, 0), (READ_MS, None)])
+def test_so_does_a_revocation_in_the_consumer_protocol(
+    duration_ms: int, expected: int | None
+) -> None:
+    world = reading_a_new_partition("consumer")
+    keep_running(world, "consumer", duration_ms)
+    world.beat("a", topics=())
+    keep_running(world, "consumer", 3000)
+    assert not any(world.consumer("a").owned.values())
+    assert stored(world) == [None, None, expected, None]
+
+
+@pytest.mark.parametrize(("partition", "expected"), [(0, [0, None, 0]), (2, [None, None, 0])])
+def test_any_commit_keeps_the_offset(partition: int, expected: list[int | None]) -> None:
+    world = reading_a_new_partition("classic")
+    member = world.client("a")
+    world.commit_as(member.member_id, member.generation, TopicOffset("t", partition, 0, -1, ""))
+    close(world, "classic")
+    assert stored(world)[:3] == expected
+
+
+def test_a_reset_to_the_start_is_not_provisional() -> None:
+    world = reading_a_new_partition("classic")
+    world.wait(READ_MS)
+    assert world.commit_as("", -1, TopicOffset("t", 2, 0, -1, "")) is ErrorCode.none
+    world.client("a").member_id = ""
+    rebalance(world, [0, 1, 2])
+    close(world, "classic")
+    assert stored(world) == [None, None, 0, None]
+
+
+@pytest.mark.parametrize("has_coordinator", [True, False])
+@pytest.mark.parametrize(("commits", "expected"), [(True, 0), (False, None)])
+def test_commits_on_the_deleted_topic_count(
+    commits: bool, expected: int | None, has_coordinator: bool
+) -> None:
+    world = running()
+    if commits:
+        world.commit("a", 100)
+    world.create_again("t")
+    if not has_coordinator:
+        world.failover()
+    world.wait(1)
+    rebalance(world, [0, 1])
+    close(world, "classic")
+    assert stored(world) == [expected, expected, None, None]
+
+
+def test_the_time_with_the_deleted_topic_does_not_count() -> None:
+    world = reading_a_new_partition("classic")
+    keep_running(world, "classic", READ_MS)
+    world.create_again("t")
+    world.wait(1)
+    rebalance(world, [0, 1, 2])
+    assert stored(world) == [0, 0, 0, None]

@@ -11,6 +11,7 @@ members.py         the base classes of consumer, share and streams groups
 metadata_hash.py   detects that the topics of a group have changed
 offsets.py         committed offsets
 new_partitions.py  offset 0 on added partitions, and on topics that are created again
+provisional.py     deletes that offset again if the group never commits
 pending.py         offsets in open transactions
 views.py           the entries of ListGroups and of the Describe APIs
 records.py         the types that all records share, and the records of offsets

@@ -113,7 +113,7 @@ def _encode_offset(value: OffsetValue) -> bytes:
     topic_id = value.topic_id.int
     if not topic_id:
         return _encode_version(value, _BY_CLASS[OffsetValue].written)
-    if value.metadata:
+    if value.metadata or value.is_provisional:
         return _encode_version(value, TOPIC_ID_OFFSET_VERSION)
     return _OFFSET_WITH_ID.pack(
         TOPIC_ID_OFFSET_VERSION,

@@ -12,7 +12,7 @@ The requests of the type's own protocol are functions that take the partition's 
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Any, ClassVar, Protocol, TypeVar
 
 from raftlog.core.coordinators.groups.classic.requests import (
@@ -90,6 +90,9 @@ class Group(OffsetsOwner, Protocol):
     def assigned_counts(self, image: MetadataImage) -> Steps[Mapping[TopicName, int]]:
         """Return the number of partitions that each topic has in the stored assignment."""
 
+    def partitions_of(self, member_id: str, image: MetadataImage) -> Set[tuple[TopicName, int]]:
+        """Return a member's partitions, without those that it was assigned in a deleted topic."""
+
     def topics_replaced(self, names: Set[TopicName]) -> None:
         """Note that these topics were created again, so the members' positions are invalid."""
 
@@ -135,6 +138,14 @@ class Groups(Protocol):
 
     def find(self, group_id: GroupId) -> Group | None:
         """Return a group, or None. An id with only offsets counts as an empty classic group."""
+
+    def note_partitions(
+        self,
+        group_id: GroupId,
+        member_id: str,
+        context: TurnContext,
+        keeps: Callable[[tuple[TopicName, int]], bool] | None,
+    ) -> None: ...
 
     def require_type(self, group_id: GroupId, group_type: type[AnyGroup]) -> AnyGroup:
         """Return a group of this type. Raises GroupIdNotFound, also for one of another type."""

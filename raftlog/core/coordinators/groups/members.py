@@ -227,6 +227,9 @@ class MemberGroup(Struct, Generic[M]):
         yield 0
         return {}
 
+    def partitions_of(self, member_id: str, image: MetadataImage) -> Set[tuple[TopicName, int]]:
+        return frozenset()
+
     def topics_replaced(self, names: Set[TopicName]) -> None:
         """Do nothing: `topics_changed` leads to a new assignment."""
 

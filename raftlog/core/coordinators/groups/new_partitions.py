@@ -12,6 +12,7 @@ These offsets are *due* until they are written, and OffsetFetch already returns 
 replace a commit. A missing offset does not prove that a partition is new, so a new coordinator
 finds the changes that it has missed by comparing the topics with the groups' stored assignments.
 
+A group without commits does not keep these offsets; see `provisional.py`.
 Share groups have no committed offsets; see `share/states.py`.
 """
 
@@ -79,16 +80,19 @@ class NewPartitions:
         topics: The cluster's topics as of the last change that all groups were told about.
         due: The topics on which each group may have due offsets.
         awaited: The deleted topics that each group has consumed, the oldest first.
+        committing: The groups that had commits when a topic was deleted, which may take them all.
     """
 
     def __init__(self) -> None:
         self.topics: Mapping[TopicName, Topic] = {}
         self.due: dict[GroupId, Mapping[TopicName, Growth]] = {}
         self.awaited: dict[GroupId, dict[TopicName, None]] = {}
+        self.committing: set[GroupId] = set()
 
     def forget(self, group_id: GroupId) -> None:
         self.due.pop(group_id, None)
         self.awaited.pop(group_id, None)
+        self.committing.discard(group_id)
 
     # -- noticing changes
 
@@ -96,7 +100,7 @@ class NewPartitions:
         """Note what a change of the metadata means for a group."""
         group_id = group.group_id
         consumed = group.consumed_topics
-        self._await(group_id, changes.deleted.intersection(consumed))
+        self._await(group_id, changes.deleted.intersection(consumed), offsets)
         awaited = self.awaited.get(group_id, {})
         returned = awaited.keys() & changes.created.keys()
         for name in returned:
@@ -132,14 +136,21 @@ class NewPartitions:
             elif 0 < counts.get(name, 0) < len(topic.partitions):
                 grown[name] = Growth(topic.topic_id, counts[name])
             yield 1
-        self._await(group_id, missing)
+        self._await(group_id, missing, offsets)
+        if replaced:
+            self._note_commits(group_id, offsets)
         self._replace(group, replaced)
         self._add(group_id, grown)
 
-    def _await(self, group_id: GroupId, names: Collection[TopicName]) -> None:
+    def _await(self, group_id: GroupId, names: Collection[TopicName], offsets: Offsets) -> None:
         if names:
+            self._note_commits(group_id, offsets)
             awaited = [*self.awaited.get(group_id, ()), *sorted(names)]
             self.awaited[group_id] = dict.fromkeys(awaited[-AWAITED_TOPICS_MAX:])
+
+    def _note_commits(self, group_id: GroupId, offsets: Offsets) -> None:
+        if offsets.has_commits(group_id):
+            self.committing.add(group_id)
 
     def _replace(self, group: Group, topics: Mapping[TopicName, Growth]) -> None:
         if topics:
@@ -171,10 +182,11 @@ class NewPartitions:
             for place, value in offsets.with_pending(group_id)
             if place[0] in due and value.belongs_to(due[place[0]].topic_id)
         }
+        is_provisional = group_id not in self.committing and not offsets.has_commits(group_id)
         records = []
         for place, topic_id in _places(due, context.image):
             if place not in committed:
-                value = _start(topic_id, context.now.wall_ms)
+                value = _start(topic_id, context.now.wall_ms, is_provisional=is_provisional)
                 records.append(CoordinatorRecord(OffsetKey(group_id, *place), value))
             yield 1
         if not records and self.due.get(group_id) is due:
@@ -232,8 +244,12 @@ def _places(
                 yield (name, number), topic.topic_id
 
 
-def _start(topic_id: TopicId, now_ms: int = NO_TIMESTAMP_MS) -> OffsetValue:
-    return OffsetValue(0, NO_LEADER_EPOCH, "", now_ms, topic_id=topic_id)
+def _start(
+    topic_id: TopicId, now_ms: int = NO_TIMESTAMP_MS, *, is_provisional: bool = False
+) -> OffsetValue:
+    return OffsetValue(
+        0, NO_LEADER_EPOCH, "", now_ms, topic_id=topic_id, is_provisional=is_provisional
+    )
 
 
 def _with_plain_offsets(offsets: Offsets, group_id: GroupId) -> set[TopicName]:

@@ -178,6 +178,11 @@ class Offsets:
         """Return all offsets of a group, each after its topic and partition."""
         return chain(self.of_group(group_id).items(), self.pending.values_of(group_id))
 
+    def has_commits(self, group_id: str) -> bool:
+        """True if the group has an offset that is not provisional, or a pending one."""
+        stored = self.of_group(group_id).values()
+        return group_id in self._pending_group_ids or not all(one.is_provisional for one in stored)
+
     def valid(
         self, group_id: str, image: MetadataImage, places: Iterable[tuple[str, int]] | None
     ) -> Steps[dict[tuple[str, int], OffsetValue]]:
@@ -212,7 +217,7 @@ class Offsets:
             if is_valid and (value.topic_id.int or topic not in deleted):
                 places.discard(place)
             yield 1
-        return (yield from _tombstones(group_id, places))
+        return (yield from tombstones_of(group_id, places))
 
     def places(self, group_id: str) -> set[tuple[str, int]]:
         """Return the topics and partitions of a group's offsets, pending ones included."""
@@ -274,7 +279,7 @@ class Offsets:
 
     def tombstones(self, group_id: str) -> Steps[list[CoordinatorRecord]]:
         """Return tombstones for all offsets of a group."""
-        return _tombstones(group_id, self.places(group_id))
+        return tombstones_of(group_id, self.places(group_id))
 
     def delete(
         self, group: OffsetsOwner, partitions: Sequence[tuple[str, int]]
@@ -294,7 +299,7 @@ class Offsets:
                 codes.append(ErrorCode.none)
                 deleted.add(place)
             yield 1
-        return codes, (yield from _tombstones(group.group_id, deleted & stored))
+        return codes, (yield from tombstones_of(group.group_id, deleted & stored))
 
     def expired(self, group: OffsetsOwner, context: TurnContext) -> Steps[list[CoordinatorRecord]]:
         """Return tombstones for the offsets that are past their retention and not pending.
@@ -322,10 +327,10 @@ class Offsets:
                 expire_ms = since_ms + retention_ms
             if expire_ms <= now_ms:
                 places.append(place)
-        return (yield from _tombstones(group.group_id, places))
+        return (yield from tombstones_of(group.group_id, places))
 
 
-def _tombstones(
+def tombstones_of(
     group_id: str, places: Collection[tuple[str, int]]
 ) -> Steps[list[CoordinatorRecord]]:
     """Return the tombstones in the order of topics and partitions."""

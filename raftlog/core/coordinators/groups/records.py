@@ -1,6 +1,7 @@
 """The types that all records of `__consumer_offsets` share, and the records of offsets.
 
-Keys and values are Kafka's, byte for byte.
+Keys and values are Kafka's, byte for byte. Only a provisional offset has a tagged field of
+raftlog's own, which Kafka and earlier releases skip.
 
 Offsets are written as value version 4, which has their topic id, as in Kafka 4.4. One without
 an id has version 3, or 1 if the client chose the retention. All releases read versions 0 to 4.
@@ -15,7 +16,7 @@ from typing import Annotated, Any, Final, NamedTuple, Protocol
 from msgspec import Struct
 
 from raftlog.ids import NO_UUID, TopicId
-from raftlog.protocol.declarations import Int32, Int64, Layout, String, Uuid, Versions
+from raftlog.protocol.declarations import Bool, Int32, Int64, Layout, String, Uuid, Versions
 
 NO_TIMESTAMP_MS: Final = -1
 # This makes a named tuple in half the time of its constructor, which counts for each offset.
@@ -80,6 +81,9 @@ class OffsetValue(Struct, frozen=True, gc=False):
 
     `expire_timestamp_ms` is -1 unless the client chose a retention (OffsetCommit v2-4). Such an
     offset has no `topic_id`, nor has one that was written by 0.6.0 or an older Kafka.
+
+    `is_provisional` is set if the coordinator gave the offset to a group without commits. Clients
+    never see it. See `provisional.py`.
     """
 
     offset: Int64
@@ -88,6 +92,7 @@ class OffsetValue(Struct, frozen=True, gc=False):
     commit_timestamp_ms: Int64
     expire_timestamp_ms: Annotated[Int64, Versions(since=1, until=1)] = NO_TIMESTAMP_MS
     topic_id: Annotated[Uuid, Versions(since=4, tag=0)] = NO_UUID
+    is_provisional: Annotated[Bool, Versions(since=4, tag=10_000)] = False
 
     def belongs_to(self, topic_id: TopicId) -> bool:
         """False if the offset was committed for another topic of the same name."""

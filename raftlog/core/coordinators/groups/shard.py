@@ -10,7 +10,8 @@ and are committed together with those of the group.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from typing import Final
 
 from raftlog.core.coordinators.groups.classic.group import NO_MEMBER_ID, ClassicGroup
@@ -23,9 +24,10 @@ from raftlog.core.coordinators.groups.classic.requests import (
 )
 from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
 from raftlog.core.coordinators.groups.group import AnyGroup, Decisions, Group
-from raftlog.core.coordinators.groups.new_partitions import NewPartitions, TopicChanges
+from raftlog.core.coordinators.groups.new_partitions import NewPartitions, Place, TopicChanges
 from raftlog.core.coordinators.groups.offsets import MEMBER_EPOCHS_FROM, CommitRequest, Offsets
 from raftlog.core.coordinators.groups.pending import PendingOffset
+from raftlog.core.coordinators.groups.provisional import ProvisionalOffsets
 from raftlog.core.coordinators.groups.records import CoordinatorRecord, OffsetKey, OffsetValue
 from raftlog.core.coordinators.groups.share.group import ShareGroup
 from raftlog.core.coordinators.groups.types import GROUP_TYPES
@@ -42,7 +44,7 @@ from raftlog.errors import (
     UnknownMemberId,
 )
 from raftlog.ids import GroupId, Offset, ProducerId, TopicName
-from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE
+from raftlog.protocol.consumer_protocol import CONSUMER_PROTOCOL_TYPE, read_subscription
 
 GROUPS_PER_STEP: Final = 10  # They are told about changed topics between two pauses.
 
@@ -53,6 +55,19 @@ _TYPES_BY_KEY: Final = {
 
 def _decisions(group: Group, context: TurnContext) -> Decisions:
     return GROUP_TYPES[type(group)](group, context)
+
+
+def _keeps_owned(request: JoinRequest) -> Callable[[Place], bool]:
+    """Return a test for the partitions that a member keeps as it joins. An eager one keeps none."""
+
+    @cache
+    def owned() -> Mapping[str, frozenset[int]]:
+        try:
+            return read_subscription(request.protocols[0].metadata).owned
+        except (IndexError, ValueError):
+            return {}
+
+    return lambda place: place[1] in owned().get(place[0], ())
 
 
 class GroupShard:
@@ -71,6 +86,7 @@ class GroupShard:
         # The groups that may have stale offsets, with the names of topics known to be deleted.
         self._deleted_topics: dict[GroupId, frozenset[TopicName]] = {}
         self._new = NewPartitions()
+        self._provisional = ProvisionalOffsets()
 
     @property
     def group_ids(self) -> list[GroupId]:
@@ -212,8 +228,11 @@ class GroupShard:
             self.retention_checks_ms.pop(group_id, None)
             self._deleted_topics.pop(group_id, None)
             self._new.forget(group_id)
+            self._provisional.forget(group_id)
             return None
         if group_id in self._deleted_topics or group_id in self._new.due:
+            return 0
+        if group_id in self._provisional.spent:
             return 0
         deadline_ms = None if group is None else group.next_deadline_ms()
         retention_check_ms = self.retention_checks_ms.get(group_id, 0)
@@ -223,7 +242,7 @@ class GroupShard:
         """Do the first of these steps that has anything to write.
 
         1. Delete the group's offsets on deleted topics.
-        2. Write offset 0 for its new partitions.
+        2. Write offset 0 for its new partitions, or delete it if the group never commits.
         3. Delete the offsets that are past their retention, and the group if it is unused.
         4. Let the group's type act on its deadlines, such as the sessions of its members.
         """
@@ -240,6 +259,10 @@ class GroupShard:
                 del self._deleted_topics[group_id]
         if group_id in self._new.due and (
             records := (yield from self._new.records(group_id, self.offsets, context))
+        ):
+            return Outcome("", records)
+        if group_id in self._provisional.spent and (
+            records := (yield from self._provisional.tombstones(group_id, self.offsets))
         ):
             return Outcome("", records)
         if self.retention_checks_ms.get(group_id, 0) <= context.now.monotonic_ms:
@@ -289,6 +312,18 @@ class GroupShard:
             self.offsets.forget(group_id)
             yield group_id
 
+    def note_partitions(
+        self,
+        group_id: GroupId,
+        member_id: str,
+        context: TurnContext,
+        keeps: Callable[[Place], bool] | None,
+    ) -> None:
+        """Note which partitions a member keeps. `keeps` is None if the member leaves."""
+        group = self.groups.get(group_id)
+        if group is not None:
+            self._provisional.note(group, member_id, self.offsets, context, keeps)
+
     # -- the classic protocol
 
     def join(
@@ -303,6 +338,7 @@ class GroupShard:
             if request.member_id != NO_MEMBER_ID:
                 raise UnknownMemberId(f"Group {group_id} not found.")
             group = ClassicGroup(group_id, state_timestamp_ms=context.now.wall_ms)
+        self.note_partitions(group_id, request.member_id, context, _keeps_owned(request))
         outcome = _decisions(group, context).join(request)
         # Store a new group only here, so that a join that raises leaves no group behind.
         self.groups[group_id] = group
@@ -324,12 +360,15 @@ class GroupShard:
 
         Raises UnknownMemberId, FencedInstanceId, IllegalGeneration, RebalanceInProgress.
         """
+        self.note_partitions(group_id, identity.member_id, context, lambda _: True)
         return self._require_decisions(group_id, context).heartbeat(identity, generation)
 
     def leave(
         self, group_id: GroupId, members: Sequence[MemberIdentity], context: TurnContext
     ) -> Outcome[list[ErrorCode]]:
         """Return a code for each member. Raises UnknownMemberId if there is no such group."""
+        for member in members:
+            self.note_partitions(group_id, member.member_id, context, None)
         return self._require_decisions(group_id, context).leave(members)
 
     def _require_decisions(self, group_id: GroupId, context: TurnContext) -> Decisions:

@@ -321,6 +321,15 @@ class ClassicGroup(Struct):
                 yield 1 + len(numbers)
         return counts
 
+    def partitions_of(self, member_id: str, image: MetadataImage) -> Set[tuple[TopicName, int]]:
+        member = self.members.get(member_id)
+        if member is not None and self.protocol_type == CONSUMER_PROTOCOL_TYPE:
+            with suppress(ValueError):
+                assigned = read_assignment(member.assignment)
+                names = assigned.keys() - self.replaced_topics
+                return {(name, number) for name in names for number in assigned[name]}
+        return frozenset()
+
     def topics_replaced(self, names: Set[TopicName]) -> None:
         """Make the members rejoin, so that they fetch their offsets again.
 

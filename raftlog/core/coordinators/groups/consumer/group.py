@@ -239,6 +239,18 @@ class ConsumerGroup(MemberGroup[ConsumerMember]):
                 yield 1
         return counts
 
+    def partitions_of(self, member_id: str, image: MetadataImage) -> Set[tuple[TopicName, int]]:
+        member = self.members.get(member_id)
+        if member is None:
+            return frozenset()
+        return {
+            (image.topic_names[topic_id], number)
+            for owned in (member.current.assigned, member.current.revoking)
+            for topic_id, numbers in owned.items()
+            if topic_id in image.topic_names
+            for number in numbers
+        }
+
     def topics_changed(self, names: Set[TopicName]) -> None:
         """If the group consumes one of them, the next heartbeat computes a new assignment."""
         self.memory.topic_change_count += 1

@@ -8,6 +8,8 @@ is sent.
 
 from __future__ import annotations
 
+from functools import partial
+
 from msgspec.structs import replace
 
 from raftlog.config.node import Settings
@@ -31,6 +33,7 @@ from raftlog.core.coordinators.groups.members import (
     fenced,
     unreleased,
 )
+from raftlog.core.coordinators.groups.offsets import topic_id_of
 from raftlog.core.coordinators.shard import DelayedReply, Outcome, TurnContext
 from raftlog.core.coordinators.steps import Steps, stepwise
 from raftlog.errors import GroupIdNotFound, InvalidRequest, UnsupportedAssignor
@@ -92,8 +95,18 @@ def consumer_heartbeat(
     if not isinstance(group, ConsumerGroup):
         return stepwise(_create(shard, group_id, group, request, context))
     if request.member_epoch < JOIN_EPOCH:
+        shard.note_partitions(group_id, request.member_id, context, None)
         return _leave(group, request, context)
+    shard.note_partitions(group_id, request.member_id, context, partial(_owns, request, context))
     return stepwise(_stay(shard, group, request, context))
+
+
+def _owns(request: HeartbeatRequest, context: TurnContext, place: tuple[str, int]) -> bool:
+    """False if the request says that the member does not own a partition."""
+    name, number = place
+    return request.owned is None or number in request.owned.get(
+        topic_id_of(name, context.image), ()
+    )
 
 
 def _stay(
