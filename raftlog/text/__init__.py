@@ -27,6 +27,7 @@ portable_regex.py  the same for installations without RE2
 Output:
 display.py         formats counts, sizes and times
 names.py           suggests a known name for a misspelt one
+resemblance.py     finds the topics or tables that a misspelt pattern was meant for
 spelling.py        how a message names an argument: `--key-field` or `key_field`
 shell.py           commands that are printed for copying into a shell
 pasting.py         statements in messages, which stand on their own lines

@@ -17,11 +17,12 @@ from raftlog.client.errors import (
 )
 from raftlog.client.session import Session
 from raftlog.extras import needed_for
-from raftlog.jobs.runtime.exclusions import matching_nothing, refusal_of, resembled
+from raftlog.jobs.runtime.exclusions import matching_nothing, refusal_of
 from raftlog.jobs.runtime.rights import may_use_topic, transaction_problems
 from raftlog.jobs.runtime.work import WorkReport
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.captured.definitions import definitions_topic
+from raftlog.text.resemblance import resembled
 
 from .catalog import table_names
 from .connections import USE_NO_POOLER, database_errors

@@ -11,9 +11,10 @@ from collections.abc import Callable, Collection
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.ids import TopicName
-from raftlog.jobs.runtime.exclusions import matching_nothing, refusal_of, resembled
+from raftlog.jobs.runtime.exclusions import matching_nothing, refusal_of
 from raftlog.pipeline.owners import Pipeline
 from raftlog.pipeline.reports import JobStatus
+from raftlog.text.resemblance import resembled
 
 from .options import MirrorOptions, matches
 from .positions import positions_topic

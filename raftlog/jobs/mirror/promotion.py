@@ -49,11 +49,12 @@ from raftlog.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.jobs.runtime.exclusions import matching_nothing, refusal_of, resembled
+from raftlog.jobs.runtime.exclusions import matching_nothing, refusal_of
 from raftlog.jobs.runtime.work import OnReport, PossibleLoss, WorkReport
 from raftlog.records.identity import Origin
 from raftlog.records.text.record_types import Consumed
 from raftlog.text.display import counted, iso_time, offsets_text
+from raftlog.text.resemblance import resembled
 from raftlog.text.shell import shell_command
 
 from .differences import left_behind, other_settings

@@ -8,8 +8,8 @@ from raftlog import Admin
 from raftlog.client.session import Session
 from raftlog.jobs.mirror.checks import check_mirror
 from raftlog.jobs.mirror.options import MirrorOptions
-from raftlog.jobs.runtime.exclusions import resembled
 from raftlog.pipeline.owners import Pipeline
+from raftlog.text.resemblance import resembled
 from tests.jobs.mirror.mirror_helpers import Pair, read, send
 from tests.waiting import WAIT_S
 
@@ -25,6 +25,7 @@ NAMES = ("company.prod.shop.orders", "company.prod.shop.tax", "shop.secrets", "u
                 *("shop.secrtes", "shop.secret", "shpo.secrets", "Shop.Secrets", "shop_secrets"),
                 *("secrets", "shopsecrets", "*.secrtes", "shop.secrte*", "*secrtes*", "shop.sce*"),
                 *("shop.secrets.*", r"^shop\.secrets$", "shop.secrets,audit", "shop.secrets "),
+                *("shop.[sS]ecrtes", "shop.[!x]ecret", "public.secrets", "db.public.secret*"),
             )
         ),
         ("users_pi", ["users_pii"]),
@@ -32,6 +33,8 @@ NAMES = ("company.prod.shop.orders", "company.prod.shop.tax", "shop.secrets", "u
         ("company.prod.shop.orders.old", []),
         ("shop.tmp*", []),
         ("*.dlq", []),
+        ("tmp.s*", []),
+        ("shop.tmp[0-9]", []),
         ("_*", []),
     ],
 )
