@@ -65,13 +65,12 @@ def running_cluster() -> RunningCluster | None:
 class DefaultNode:
     """The node that a session without an address uses. Threads may share it.
 
-    If `directory` has a cluster, the node must belong to it.
+    If `directory` has a cluster, the node must belong to it. The default is the nearest
+    `raftlog-data`, in the working directory or above it.
     """
 
-    def __init__(self, directory: Path = DIRECTORY_DEFAULT) -> None:
-        self.directory = directory
-        with suppress(OSError):  # The working directory may have been deleted.
-            self.directory = directory.absolute()
+    def __init__(self, directory: Path | None = None) -> None:
+        self.directory = directory or _nearest_directory()
         self._cluster: RunningCluster | None = None
         self._chosen = ADDRESS_DEFAULT
         self._valid_until_s = -math.inf
@@ -96,6 +95,15 @@ class DefaultNode:
             self._valid_until_s = monotonic_s() + (CHOICE_KEPT_S if found else patience_s)
             self._cluster = cluster
         return self._chosen
+
+
+def _nearest_directory() -> Path:
+    try:
+        here = Path.cwd()
+    except OSError:  # The working directory may have been deleted.
+        return DIRECTORY_DEFAULT
+    places = [folder / DIRECTORY_DEFAULT for folder in (here, *here.parents)]
+    return next(filter(os.path.isdir, places), places[0])
 
 
 def _answering_node(

@@ -13,6 +13,7 @@ from pathlib import Path
 from raftlog.text.addresses import Server
 from raftlog.text.lists import split_paths
 from raftlog.text.properties import read_properties
+from raftlog.text.shell import shell_command
 
 from .errors import ClientError
 from .lookups import cluster_id_at
@@ -43,9 +44,10 @@ def check_cluster(client: WireClient, directory: Path) -> None:
     found_id = cluster_id_at(client)
     if found_id and found_id != own_id:
         address = Server(*client.server)
+        status = shell_command("raftlog", "status", "--dir", directory)
         raise ClientError(
             f"the cluster at {address} has the id {found_id}, but the cluster of this folder, in "
             f"{directory}, has the id {own_id}. To use the cluster at {address}, name it: "
-            f"-b {address}. To use this folder's cluster, run `raftlog status`, which shows its "
+            f"-b {address}. To use this folder's cluster, run `{status}`, which shows its "
             "address or how to start it"
         )

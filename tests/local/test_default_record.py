@@ -136,6 +136,14 @@ def test_the_cluster_of_another_folder_is_refused(
             admin.delete_topic("orders")
         assert run_here("consume", "orders", patient, "-b", servers)[0] == "tea\n"
 
+        below = default_address.DIRECTORY_DEFAULT.with_name("src") / "shop"
+        below.mkdir(parents=True)
+        with monkeypatch.context() as inside:
+            inside.chdir(below)
+            error = run_here("topics", "delete", "orders", "--yes", patient, status=1)[1]
+            assert "of-this-folder" in error
+            assert "raftlog status --dir" in error
+
         store_id(found_id)
         assert run_here("consume", "orders", patient)[0] == "tea\n"
 
