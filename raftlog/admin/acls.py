@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import astuple, dataclass
+from fnmatch import fnmatchcase
 from functools import partial
 from itertools import product
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
@@ -20,10 +21,13 @@ from raftlog.protocol.acls import (
     Permission,
     ResourceType,
 )
+from raftlog.text.resemblance import resembled
 
 from . import acl_checks
 from .arguments import Names, OnError, names_of, one_name, successes
 from .connected import Connected, connect
+from .queries.cluster import is_raftlog
+from .queries.partitions import topics_of
 from .users import UserAdmin
 
 if TYPE_CHECKING:
@@ -169,6 +173,12 @@ class AclAdmin(Connected):
         acl_checks.check_principal(principal)
         acl_checks.check_host(address)
         _check_rules(wanted, kind)
+        # The cluster itself refuses an empty kind of principal.
+        if not principal.startswith(("User:", ":")) and is_raftlog(self._brokers):
+            raise InvalidArgument(
+                f"no login can match {principal!r}: raftlog knows only users, so name each user. "
+                f"If this is the name of one, write {f'User:{principal}'!r}"
+            )
         if kind is Permission.DENY and user not in (principal, WILDCARD):
             acl_checks.check_denied_user(user, _known_users(self._brokers))
 
@@ -258,6 +268,24 @@ class AclAdmin(Connected):
             for each in (result, *result.matching_acls):
                 check(each.error_code, each.error_message)
         return [_found(acl, acl) for result in results for acl in result.matching_acls]
+
+
+def doubtful_topics(brokers: Brokers, topics: Sequence[str]) -> list[str]:
+    """Return a line for each name or prefix that matches no topic, but is close to one.
+
+    Such a rule may be meant for a later topic, so `create_acls` accepts it. Raises ClientError.
+    """
+    for text in topics:
+        acl_checks.check_topic(text)
+    if not set(topics) - {WILDCARD}:
+        return []
+    names = topics_of(brokers.retry(lambda: brokers.metadata(None)), internal=True)
+    return [
+        f"{text!r} matches no topic, but is close to {', '.join(similar[: acl_checks.NAMED_MAX])}"
+        for text in topics
+        if not any(fnmatchcase(name, text) for name in names)
+        and (similar := resembled(text, names))
+    ]
 
 
 def _known_users(brokers: Brokers) -> list[str]:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 # The number in the protocol, and the hash function.
 MECHANISMS: Final = {"SCRAM-SHA-256": (1, "sha256"), "SCRAM-SHA-512": (2, "sha512")}
 MECHANISM_DEFAULT: Final = "SCRAM-SHA-512"
+ENABLED: Final = "sasl.enabled.mechanisms"
 ITERATIONS_DEFAULT: Final = 4096
 # Far more than a cluster accepts. The password is hashed here first, which would take hours for
 # 2**31.
@@ -156,6 +157,35 @@ class UserAdmin(Connected):
             remove_grants(self._brokers, user, grants)
         except ClientError as error:
             raise _unfinished(user, error) from error
+
+
+def offered_mechanisms(brokers: Brokers) -> set[str]:
+    """Return the mechanisms of all SASL listeners of the brokers.
+
+    The result is empty if there is no such listener, or if this user can't read their settings.
+    Raises ClientError if the cluster can't be reached.
+    """
+    offered: set[str] = set()
+    for node_id in brokers.retry(brokers.node_ids):
+        try:
+            settings = config_values(brokers, Resource(BROKER, str(node_id)))
+        except ClientError:
+            return set()
+        pairs = _items(settings.get("listener.security.protocol.map", "").lower())
+        protocols = {name: protocol for name, _, protocol in (p.partition(":") for p in pairs)}
+        for listener in _items(settings.get("listeners", "").lower()):
+            name = listener.partition(":")[0]
+            if "sasl" not in protocols.get(name, name):
+                continue
+            text = settings.get(f"listener.name.{name}.{ENABLED}", settings.get(ENABLED))
+            if not text:  # The broker hides the value.
+                return set()
+            offered.update(_items(text.upper()))
+    return offered
+
+
+def _items(text: str) -> list[str]:
+    return [item.strip() for item in text.split(",")]
 
 
 def _check_removable(brokers: Brokers, user: str, grants: Sequence[Grant]) -> None:

@@ -19,6 +19,7 @@ from raftlog.testing import Cluster
 from raftlog.text.properties import parse_conf
 from tests.admin.test_access import SETTINGS, log_in
 from tests.in_process import outcome_of, run_here
+from tests.waiting import eventually
 
 
 @pytest.fixture(scope="module")
@@ -174,3 +175,36 @@ def test_unusual_rules_that_can_match_are_accepted(admin: Admin) -> None:
             "a,b*", operations=["read", "write"], topics=".*", groups="g,*h", host=host
         )
     assert admin.delete_acls("user:x", topics="a,b", host="localhost") == []
+
+
+def test_raftlog_has_no_other_principals_than_users(admin: Admin) -> None:
+    with pytest.raises(InvalidArgument, match="write 'User:Group:shop'"):
+        admin.create_acls("Group:shop", operations="read", topics="orders")
+    assert admin.create_acls("User:Group:shop", operations="read", topics="orders")
+
+
+def test_a_misspelt_topic_in_a_rule_is_noticed(admin: Admin, root: tuple[str, ...]) -> None:
+    admin.create_topic("salaries")
+    eventually(lambda: "salaries" in run_here(*root, "topics", "list")[0])
+    deny = (*root, "acls", "deny", "typist", "read", "--topic")
+    for typo in ("salarise", "salarei*"):
+        assert "close to salaries" in run_here(*deny, typo, status=2)[1]
+    assert admin.list_acls("typist") == []
+    for accepted in (["salarise", "--yes"], ["salaries"], ["sal*"], ["unrelated"]):
+        assert not run_here(*deny, *accepted)[1]
+    note = run_here(*root, "acls", "allow", "typist", "read", "--topic", "salarise")[1]
+    assert "close to salaries" in note
+
+
+def test_a_mechanism_that_no_listener_offers_is_refused(tmp_path: Path) -> None:
+    own = {"listener.name.plaintext.sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-256"}
+    with (
+        Cluster(1, SETTINGS | own) as cluster,
+        log_in(cluster, tmp_path, "root", "pw", "PLAIN") as admin,
+    ):
+        (config,) = tmp_path.iterdir()
+        command = ("-b", cluster.bootstrap_servers, "--client-config", str(config), "users", "set")
+        assert "--mechanism SCRAM-SHA-256" in run_here(*command, "a", stdin="y\n", status=2)[1]
+        assert admin.list_users() == []
+        run_here(*command, "a", "--mechanism", "SCRAM-SHA-256", stdin="pw\n")
+        run_here(*command, "a", "--yes", stdin="pw\n")

@@ -7,8 +7,16 @@ from typing import Annotated, Final, Literal
 
 import typer
 
-from raftlog.admin.acls import OPERATIONS, Acl, AclAdmin, resource_text, resources_of
+from raftlog.admin.acls import (
+    OPERATIONS,
+    Acl,
+    AclAdmin,
+    doubtful_topics,
+    resource_text,
+    resources_of,
+)
 from raftlog.admin.connected import connect
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.text.display import counted
 
@@ -16,7 +24,7 @@ from ...command import CommandSession, command
 from ...completion import complete_group, complete_topic
 from ...options import YesOption
 from ...outcomes import Outcome, report
-from ...terminal.output import confirm, print_json, print_list, print_text
+from ...terminal.output import confirm, print_json, print_list, print_text, print_warning
 
 app = typer.Typer(help="Show and change what each user may do.", no_args_is_help=True)
 
@@ -101,14 +109,22 @@ def changing(permission: Literal["allow", "deny"], help_text: str) -> Callable[.
         transactional_id: TransactionOption = None,
         cluster: ClusterOption = False,
         host: HostOption = None,
+        yes: Annotated[
+            bool, typer.Option("--yes", "-y", help="Accept a topic that looks misspelt.")
+        ] = False,
     ) -> int:
         if not (topic or group or transactional_id or cluster):
             raise InvalidArgument(
                 "name a resource with --topic, --group, --transactional-id or --cluster"
             )
         failed: dict[Acl, ClientError] = {}
-        with connect(AclAdmin, session) as admin:
-            created = admin.create_acls(
+        with Brokers(session) as brokers:
+            doubts = [] if yes else doubtful_topics(brokers, topic or ())
+            for line in doubts:
+                print_warning(f"raftlog: {line}")
+            if doubts and permission == "deny":
+                confirm("Is the denial meant for a later topic?", yes=yes)
+            created = connect(AclAdmin, brokers).create_acls(
                 user,
                 operations=operations,
                 topics=topic or (),

@@ -13,7 +13,15 @@ from typing import Annotated
 import typer
 
 from raftlog.admin.connected import connect
-from raftlog.admin.users import ITERATIONS_DEFAULT, MECHANISM_DEFAULT, MECHANISMS, UserAdmin
+from raftlog.admin.users import (
+    ENABLED,
+    ITERATIONS_DEFAULT,
+    MECHANISM_DEFAULT,
+    MECHANISMS,
+    UserAdmin,
+    offered_mechanisms,
+)
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.text.jaas import user_in
 
@@ -59,6 +67,9 @@ def set_user(
             "for Python and kcat if FILE ends with .conf, and otherwise for Java.",
         ),
     ] = None,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Accept a mechanism that no listener offers yet.")
+    ] = False,
 ) -> None:
     """Create a user, or change its password.
 
@@ -66,9 +77,12 @@ def set_user(
     """
     if mechanism not in MECHANISMS:
         raise InvalidArgument(f"--mechanism {mechanism!r} is not one of {', '.join(MECHANISMS)}")
+    # A wrong password is reported without a cluster, too.
+    password = read_password(name) if out is None else ""
+    if not yes:
+        _check_offered(session, mechanism)
     outdates_own_file = name == user_in(session.properties)
     if out is None:
-        password = read_password(name)
         with connect(UserAdmin, session) as admin:
             admin.set_password(name, password=password, mechanism=mechanism, iterations=iterations)
     else:
@@ -89,6 +103,19 @@ def set_user(
         print_text(
             f"set the password of {name} for {mechanism}"
             + ("" if out is None else f"; its client properties are in {out}")
+        )
+
+
+def _check_offered(session: CommandSession, mechanism: str) -> None:
+    """Refuse without a question, because standard input may have the password."""
+    with Brokers(session) as brokers:
+        offered = offered_mechanisms(brokers)
+    if offered and mechanism not in offered:
+        usable = [f"use --mechanism {each}, or " for each in MECHANISMS if each in offered]
+        raise InvalidArgument(
+            f"nobody could log in with {mechanism}, because the listeners offer only "
+            f"{', '.join(sorted(offered))}; {''.join(usable)}add it to {ENABLED}. "
+            "To store the password before you do that, add --yes"
         )
 
 
