@@ -13,7 +13,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
 from raftlog.ids import TopicPartition
 from raftlog.system.clocks import wall_ms
-from raftlog.text.display import counted, size_text
+from raftlog.text.display import counted
 
 from .offsets import Deletion, count_deletion, offsets_before
 from .queries.archive import TIERED
@@ -35,13 +35,12 @@ from .queries.configs import (
 from .queries.log_dirs import directories_of
 from .queries.offsets import LATEST
 from .queries.partitions import partitions_in, topics_of
-from .retention import DAY_MS, POLICY, RETENTION_BYTES, RETENTION_MS, Limits, age_text
+from .retention import COMPACTION_LAG, DAY_MS, POLICY, RETENTION_BYTES, RETENTION_MS, tightenings
 
 if TYPE_CHECKING:
     from raftlog.protocol.messages import Fields
 
 MAY_GIVE_UP_ARCHIVE: Final = ("archive.claim", TIERED)
-COMPACTION_LAG: Final = "min.compaction.lag.ms"
 # The topic configs that make records deletable, and the broker settings that are their defaults.
 BROKER_NAMES: Final = {
     POLICY: "log.cleanup.policy",
@@ -116,8 +115,12 @@ def record_losses(
                 continue
             step = _step_of(brokers, configs, relevant, source)
             lines |= dict.fromkeys(_losses_of(brokers, topics[name], step))
+    return deletable_section(list(lines))
 
-    shown = list(lines)[:LINES_MAX]
+
+def deletable_section(lines: Sequence[str]) -> list[str]:
+    """Return the first of these lines about topics below their heading, or nothing without any."""
+    shown = list(lines[:LINES_MAX])
     if len(lines) > LINES_MAX:
         shown.append(f"and {len(lines) - LINES_MAX:,} more")
     return _section("this lets the cluster delete stored records:", shown)
@@ -206,36 +209,19 @@ def _next_value(brokers: Brokers, config: Fields) -> str:
 
 def _losses_of(brokers: Brokers, topic: Fields, step: _Step) -> Iterator[str]:
     """Yield a line for each way in which the step makes records of the topic deletable."""
-    before = Limits.of(step.before)
-    after = Limits.of(step.after)
     partitions = [key for key, _ in partitions_in([topic])]
-    losses: list[tuple[Deletion, str]] = []
-    if after.retention_ms is not None and _is_lower(after.retention_ms, before.retention_ms):
-        why = f"which are older than {age_text(after.retention_ms)}, or soon will be"
-        losses.append((_count_older(brokers, partitions, after.retention_ms), why))
-    size_bytes = after.retention_bytes
-    if size_bytes is not None and _is_lower(size_bytes, before.retention_bytes):
-        is_tiered = step.before.get(TIERED) == "true"  # Then the sizes on the disks are too small.
-        large = partitions if is_tiered else _larger_than(brokers, topic, size_bytes)
-        why = f"because a partition keeps only its newest {size_text(size_bytes)}"
-        losses.append((_count_all(brokers, large), why))
-    lag_ms = int(step.after.get(COMPACTION_LAG) or 0)
-    if after.compacted and not before.compacted:
-        why = "because compaction removes those without a key, and all but the newest of each key"
-        losses.append((_count_all(brokers, partitions), why))
-    elif after.compacted and lag_ms < int(step.before.get(COMPACTION_LAG) or 0):
-        why = f"because compaction removes replaced values after {age_text(lag_ms)}"
-        losses.append((_count_older(brokers, partitions, lag_ms), why))
-
-    for deletion, why in losses:
+    is_tiered = step.before.get(TIERED) == "true"  # Then the sizes on the disks are too small.
+    for why, age_ms, size_bytes in tightenings(step.before, step.after):
+        if age_ms is not None:
+            deletion = _count_older(brokers, partitions, age_ms)
+        elif size_bytes is not None and not is_tiered:
+            deletion = _count_all(brokers, _larger_than(brokers, topic, size_bytes))
+        else:
+            deletion = _count_all(brokers, partitions)
         if deletion.uncounted:
             yield f"{topic.name}: {deletion}, {why}"
         elif deletion.record_count:
             yield f"{topic.name}: up to {counted(deletion.record_count, 'record')}, {why}"
-
-
-def _is_lower(limit: int, former: int | None) -> bool:
-    return former is None or limit < former
 
 
 def _count_all(brokers: Brokers, partitions: Sequence[TopicPartition]) -> Deletion:

@@ -251,6 +251,20 @@ def _files_of(path: str, topic: TopicName, owner: int) -> PartitionFiles:
     return PartitionFiles(path, topic, owner, tuple(sorted(segments)), began_s)
 
 
+def oldest_ms(partition: PartitionFiles) -> int | None:
+    """Return the least time among the first batches of the segments, or None without a batch.
+
+    Raises OSError.
+    """
+    times_ms = []
+    for segment in partition.segments:
+        scan = Scan(0, segment.size_bytes, crc=False)
+        for _, header, _ in _batches(Path(native_path(segment.path)), scan):
+            times_ms.append(header.largest_known_ms)
+            break
+    return min(times_ms, default=None)
+
+
 def is_damaged(segment: Segment) -> bool:
     """True if the end of a segment can't be read, other than because of an unfinished write.
 

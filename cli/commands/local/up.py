@@ -16,7 +16,7 @@ from raftlog.local.processes import raftlog_command
 from raftlog.local.up.local_jobs import JOBS_FILE
 from raftlog.local.up.running import DIRECTORY_DEFAULT, LOG_OF_UP
 from raftlog.local.up.up import Stop, open_cluster, run_cluster
-from raftlog.local.up.up_options import UpOptions
+from raftlog.local.up.up_options import UpOptions, limits_in
 from raftlog.local.variables_file import variables_of
 from raftlog.server.log_file import LogFile
 from raftlog.system import background
@@ -25,8 +25,8 @@ from raftlog.system.signals import STOP_SIGNALS
 from ...command import CommandSession, command
 from ...common_options import Given
 from ...exits import EXIT_OK
-from ...options import ArchiveOption, DurableOption, SetOption, parse_pairs
-from ...terminal.output import print_text, print_warning
+from ...options import ArchiveOption, DurableOption, SetOption, YesOption, parse_pairs
+from ...terminal.output import confirm, print_text, print_warning
 from ...terminal.signals import check_interrupted
 from .options import NODES_MAX, DirectoryOption
 from .up_view import JsonView, LiveView, View
@@ -165,6 +165,7 @@ def up(
         ),
     ] = None,
     overrides: SetOption = None,
+    yes: YesOption = False,
 ) -> int:
     """Run a cluster on this machine until Ctrl-C, or with --detach until `raftlog down`.
 
@@ -188,6 +189,8 @@ def up(
         registry=registry,
         registry_port=registry_port,
     )
+    if not yes and limits_in(options.settings):
+        _confirm_losses(options)
     release = _go_to_background(options.directory / LOG_OF_UP) if detach else None
     with open_cluster(options, warn=print_warning) as cluster:
         if cluster.files.protection is not None and not session.as_json:
@@ -213,6 +216,16 @@ def up(
     return EXIT_OK
 
 
+def _confirm_losses(options: UpOptions) -> None:
+    from raftlog.local.up.setting_losses import setting_losses  # Its imports are slow.
+
+    losses = setting_losses(options)
+    for line in losses:
+        print_warning(line)
+    if losses:
+        confirm("Give this up?", yes=False)
+
+
 def _warn_of_wrong_jobs(file: Path) -> None:
     """The runner says this too, but only in its log, and after --detach has left the terminal."""
     if file.exists():
@@ -233,7 +246,8 @@ def _go_to_background(log_path: Path) -> Callable[[], LogFile]:
     users see what happens, and why a start has failed. Afterwards it writes to the log file, which
     the function returns.
     """
-    release = background.detach(raftlog_command(*sys.argv[1:]))
+    # This process has asked already, and the new one may have no input.
+    release = background.detach(raftlog_command(*sys.argv[1:], "--yes"))
     if isinstance(release, int):
         raise typer.Exit(release)
     return lambda: release(lambda: LogFile(log_path))

@@ -53,7 +53,7 @@ from .first_start import FirstStart
 from .last_start import LastStart, read_last_start, write_last_start
 from .lazy_console import PORT_DEFAULT as CONSOLE_PORT_DEFAULT
 from .lost_nodes import check_not_all_vanished, recover_nodes
-from .up_options import HOST, Place, UpOptions
+from .up_options import HOST, Place, UpOptions, limits_in
 
 BASE_PORT_DEFAULT: Final = 9092
 NODES_DEFAULT: Final = 3
@@ -123,7 +123,7 @@ def prepare_cluster(options: UpOptions, *, warn: Callable[[str], object]) -> Clu
     has_chosen = options.durable is not None or FLUSH in options.flush_overrides
     shares_flushes = not has_chosen and (not found or bool(former and former.shares_flushes))
     present = replace(present, overridden=tuple(options.settings), shares_flushes=shares_flushes)
-    present = replace(present, detected_host=detected_host)
+    present = replace(present, detected_host=detected_host, limits=limits_in(options.settings))
     console_port = present.console_port or CONSOLE_PORT_DEFAULT
     registry_port = present.registry_port or REGISTRY_PORT_DEFAULT
     prometheus_config = write_files_of_clients(directory, present, former or present, protection)

@@ -1,8 +1,9 @@
 """The file `up.json`, in which `raftlog up` records the nodes and ports of its last start.
 
 The next start uses it to detect a lost node and give it its ports again, and to distinguish the
-addresses that it wrote from those that the user wrote. It also keeps the ports of the console and
-the schema registry, whether the nodes share their flushes, and whether their address was detected.
+addresses that it wrote from those that the user wrote, and a new retention from a repeated one. It
+also keeps the ports of the console and the schema registry, whether the nodes share their flushes,
+and whether their address was detected.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
     console_port: int | None = None  # None if no start has chosen one.
     registry_port: int | None = None
     overridden: tuple[str, ...] = ()  # The names in `--set`. Their values may be secrets.
+    # The values in `--set` that decide which records are kept. Earlier releases store none.
+    limits: dict[str, str] = {}
     # The nodes get `log.flush.shared.disk`. An earlier release would refuse it in their files.
     shares_flushes: bool = False
     # The advertised host if it was detected, and "" if not. Earlier releases store none.

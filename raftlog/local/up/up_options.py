@@ -20,6 +20,15 @@ from raftlog.local.files.node_files import ALL_ADDRESSES, OF_ONE_NODE
 HOST: Final = "127.0.0.1"
 # One value of these may suit all nodes. Nodes ignore `broker.id`, and say so in their logs.
 ALLOWED_FOR_ALL: Final = ("process.roles", "cordoned.log.dirs", "broker.id")
+# These settings decide which records a topic without configs of its own keeps.
+LIMITS: Final = (
+    "log.cleanup.policy",
+    "log.retention.ms",
+    "log.retention.minutes",
+    "log.retention.hours",
+    "log.retention.bytes",
+    "log.cleaner.min.compaction.lag.ms",
+)
 
 
 class Place(NamedTuple):
@@ -79,6 +88,10 @@ class UpOptions:
             name: self.settings[name] for name in variables if name in self.settings
         }
         return {name: value for name, value in found.items() if value is not None}
+
+
+def limits_in(settings: Mapping[str, str]) -> dict[str, str]:
+    return {name: settings[name] for name in LIMITS if name in settings}
 
 
 def place_of(host: str | None, advertise: str | None, *, is_protected: bool) -> Place:
