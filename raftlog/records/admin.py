@@ -48,7 +48,7 @@ from .librdkafka_producer.topic_partitioner import TopicPartitioner
 from .librdkafka_producer.topics import Topic
 from .producing import ProduceOptions, with_original_topic
 from .record import ConsumedRecord, Record, Structured, record_of
-from .record_file import RecordFile, check_file, plain_check, reading
+from .record_file import RecordFile, check_file, expiry_check, plain_check, reading
 from .record_reader.iterator import RecordIterator
 from .record_reader.reader import Events
 from .schemas.registry_access import NO_REGISTRY, open_registry
@@ -312,12 +312,13 @@ class RecordAdmin(Connected):
             options = replace(options, partitioner=keys.name)
         if isinstance(records, RecordFile):
             checked = limit.run(partial(plain_check, records, options, session))
+            expiry = expiry_check(records, topic, session)
             with as_client_errors():
-                check_file(records, options, self._brokers, self._open_registry, checked)
+                check_file(records, options, self._brokers, self._open_registry, checked, expiry)
         with _opened(records, conversion, warn) as (given, rejects), ExitStack() as stack:
             original = ""
             if isinstance(records, RecordFile):
-                given = checked(given)
+                given = expiry.unexpired(checked(given), rejects)
             if registry is not None and isinstance(records, RecordFile):
                 original, given = with_original_topic(given)
             source = _Source(given)

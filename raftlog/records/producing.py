@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -31,7 +30,7 @@ from .librdkafka_producer.partitioners import choose_partitioner
 from .librdkafka_producer.producers import COMPRESSIONS, open_producer, settings_for
 from .librdkafka_producer.recent_records import Recent
 from .librdkafka_producer.sender import Sender, TransactionalSender
-from .schemas.plain_values import registry_of_topic, without_plain_values
+from .schemas.plain_values import registry_of_topic, without_decoded, without_plain_values
 from .text.record_types import Record
 from .text.rejects import RefusedLines, Rejects
 
@@ -131,14 +130,23 @@ class ProduceOptions:
                 f"each record the time of its arrival; run `{fix}`"
             )
 
-    def plain_check(self, session: Session, recent: Callable[[], Recent]) -> PlainCheck:
-        """Return a filter that raises ClientError at plain text, if the topic has a schema."""
+    def plain_check(
+        self, session: Session, recent: Callable[[], Recent], *, is_json_lines: bool
+    ) -> PlainCheck:
+        """Return a filter that raises ClientError at plain text that should have a schema.
+
+        That is so if the topic has a schema, or if JSON lines say that their original has one.
+        """
         if self.registry is not None or self.allows_plain:
             return iter
         registry = registry_of_topic(session, self.topic, recent)
-        if registry is None:
-            return iter
-        return partial(without_plain_values, topic=self.topic, registry=registry, spell=self.spell)
+
+        def checked(records: Iterable[Record]) -> Iterator[Record]:
+            if registry is not None:
+                records = without_plain_values(records, self.topic, registry, self.spell)
+            return without_decoded(records, self.spell) if is_json_lines else iter(records)
+
+        return checked
 
     @property
     def producer_settings(self) -> object:

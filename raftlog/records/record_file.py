@@ -16,6 +16,7 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.client.session import Session
 from raftlog.text.spelling import as_keyword
 
+from .librdkafka_producer.expiry import ExpiryCheck
 from .librdkafka_producer.file_check import NOTHING_SENT, limits_of, read_through
 from .librdkafka_producer.recent_records import recent_records
 from .producing import PlainCheck, ProduceOptions, with_original_topic
@@ -114,7 +115,14 @@ def plain_check(file: RecordFile, options: ProduceOptions, session: Session) -> 
         options.check_own_times(session)
     if file.encoding == AS_BYTES:
         return iter
-    return options.plain_check(session, partial(recent_records, session, options.topic))
+    recent = partial(recent_records, session, options.topic)
+    return options.plain_check(session, recent, is_json_lines=file.format == "json-lines")
+
+
+def expiry_check(file: RecordFile, topic: str, session: Session) -> ExpiryCheck:
+    """Return the check of the times in a file."""
+    has_field = file.timestamp_field is not None
+    return ExpiryCheck(session, topic, as_keyword, has_timestamp_field=has_field)
 
 
 def check_file(
@@ -123,6 +131,7 @@ def check_file(
     brokers: Brokers,
     open_registry: Callable[[str], SchemaRegistry],
     checked: PlainCheck,
+    expiry: ExpiryCheck,
 ) -> None:
     """Raise ClientError if a regular file has a line that would stop `produce`.
 
@@ -135,6 +144,7 @@ def check_file(
     with opened(Path(file.path)) as source:
         start = source.tell()
         records = checked(_records_in(source, file, layout, lambda _: None, rejects))
+        records = expiry.unexpired(records, rejects)
         if options.registry is not None:
             original, records = with_original_topic(records)
             schemas = open_registry(options.registry).dry_run()

@@ -21,12 +21,14 @@ from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.client.session import TIMEOUT_S_DEFAULT
 from raftlog.extras import needed_for, require
 from raftlog.records.admin import Produced, as_client_errors
+from raftlog.records.librdkafka_producer.expiry import ExpiryCheck
 from raftlog.records.librdkafka_producer.ignored_properties import warn_for_reader
 from raftlog.records.librdkafka_producer.partitioners import choose_partitioner, named_partitioner
-from raftlog.records.librdkafka_producer.placement import Placement
+from raftlog.records.librdkafka_producer.placement import Placement, first_of
 from raftlog.records.record_reader.reader import Events
 from raftlog.records.schemas.registry_access import LOCAL
 from raftlog.text.shell import shell_command
+from raftlog.text.spelling import as_keyword
 
 from . import DERIVE, SAMPLE_DEFAULT
 
@@ -210,8 +212,9 @@ def write(
     Raises:
         InvalidArgument: An argument is not valid.
         NotFound: The topic does not exist, and `create` is false.
-        ClientError: A row does not fit the schema. The rows before it stay in the topic, unless
-            there is a `transactional_id`. The errors of `Admin.produce` are raised too.
+        ClientError: A row does not fit the schema, or is older than the topic's retention. The
+            rows before it may stay in the topic, unless there is a `transactional_id`. The errors
+            of `Admin.produce` are raised too.
     """
     if not isinstance(schema, str | os.PathLike | None):
         raise InvalidArgument(
@@ -226,6 +229,7 @@ def write(
     ):
         from raftlog.tables.written_back import as_topic_rows
 
+        from .columns import TIMESTAMP
         from .frames import stream_of
         from .writing import Rows
 
@@ -235,6 +239,11 @@ def write(
         named = named_partitioner(partitioner, client.session().properties)
         choose_partitioner(partitioner, client.session().properties)  # It checks the name.
         records: Iterable[Any] = _records_of(rows, client, topic, schema, registry)
+        if TIMESTAMP in rows.stream.schema.names:
+            expiry = ExpiryCheck(client.session(), topic, as_keyword)
+            unexpired = expiry.unexpired(records, None, is_copy=rows.is_from_topic)
+            # A stream can be read only once, so only its first rows are checked before any is sent.
+            records = chain(first_of(unexpired), unexpired)
         is_topic_new = False
         if not exists:
             # Convert the first row first, so that no topic is created for an invalid table.

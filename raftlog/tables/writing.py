@@ -80,6 +80,11 @@ class Rows:
         return self.partition is None and PARTITION in self.stream.schema.names
 
     @property
+    def is_from_topic(self) -> bool:
+        """True if the table has columns which show that it was read from a topic."""
+        return not {PARTITION, TOMBSTONE}.isdisjoint(self.stream.schema.names)
+
+    @property
     def _key_columns(self) -> Sequence[str]:
         if isinstance(self.key_column, str):
             return [self.key_column]

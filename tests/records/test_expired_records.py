@@ -1,17 +1,20 @@
-"""Writers warn of expired records, nodes say why they delete, and `doctor` why they do not."""
+"""Writers notice expired records, nodes say why they delete, and `doctor` why they do not."""
 
 from __future__ import annotations
 
+import json
 import logging
 import time
 import warnings
 from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
 from unittest import mock
 
 import pytest
 
 import raftlog
-from raftlog import Admin
+from raftlog import Admin, ClientError, RecordFile
 from raftlog.records.librdkafka_producer import expiry
 from raftlog.records.record import Record
 from raftlog.testing import Cluster
@@ -102,27 +105,58 @@ def test_the_warning_ends_no_write(admin: Admin, caplog: pytest.LogCaptureFixtur
     assert "strict have already expired" in caplog.text
 
 
-def test_an_import_warns_until_its_advice_is_followed(admin: Admin, servers: str) -> None:
+def test_an_import_is_refused_until_its_advice_is_followed(admin: Admin, servers: str) -> None:
     admin.create_topic("history", partitions=1, configs={"retention.ms": -1})
     admin.create_topic("imported", partitions=1)
-    admin.produce("history", [aged(30)])
-    with pytest.warns(RuntimeWarning, match="already expired"):
-        raftlog.write(
-            "imported",
-            raftlog.read("history", bootstrap_servers=servers),
-            bootstrap_servers=servers,
-        )
+    admin.produce("history", [aged(0), aged(30)])
+    table = raftlog.read("history", bootstrap_servers=servers)
+    with pytest.raises(ClientError, match=r"record 2: .* older than the retention of imported"):
+        raftlog.write("imported", table, bootstrap_servers=servers)
+    assert list(admin.consume("imported")) == []
 
-    exported, _ = run_here("-b", servers, "consume", "history", "--json")
+    exported, _ = run_here("-b", servers, "consume", "history", "--json", "--offset", "1")
+    for topic in ("imported", "missing"):
+        produce = ("-b", servers, "produce", topic, "--json-lines")
+        _, errors = run_here(*produce, stdin=exported, status=1)
+        assert "nothing was sent" in errors
+        _, *advice = errors.split("`")[1].split()
+        run_here("-b", servers, *advice)
+        eventually(partial(keeps_all, admin, topic))
+        run_here(*produce, stdin=exported)
+        assert len(list(admin.consume(topic))) == 1
 
-    def produce() -> str:
-        return "".join(
-            run_here("-b", servers, "produce", "imported", "--json-lines", stdin=exported)
-        )
 
-    _, *advice = produce().split("`")[1].split()
-    run_here("-b", servers, *advice)
-    eventually(lambda: "expired" not in produce())
+def keeps_all(admin: Admin, topic: str) -> bool:
+    return admin.describe_configs("topic", topic)["retention.ms"].value == "-1"
+
+
+def test_a_back_fill_is_checked_first(admin: Admin, servers: str, tmp_path: Path) -> None:
+    admin.create_topic("filled", partitions=1)
+    path = tmp_path / "rows.csv"
+    path.write_text(f"at\n{aged(1).timestamp_ms}\n{aged(8).timestamp_ms}\n")
+    produce = ("-b", servers, "produce", "filled", "--timestamp-field", "at", "--file", str(path))
+    _, errors = run_here(*produce, status=1)
+    assert "line 3: " in errors
+    assert "leave out --timestamp-field" in errors
+    with pytest.raises(ClientError, match="leave out timestamp_field"):
+        admin.produce("filled", RecordFile(path, timestamp_field="at"))
+    assert list(admin.consume("filled")) == []
+    run_here(*produce, "--rejects", str(tmp_path / "refused"), status=1)
+    assert len(list(admin.consume("filled"))) == 1
+
+
+@pytest.mark.parametrize(
+    ("original", "days", "status"),
+    [("weekly", 30, 0), ("monthly", 8, 1), ("elsewhere", 8, 0), ("elsewhere", 15, 1)],
+)
+def test_a_copy_may_have_what_has_expired_in_its_original(
+    admin: Admin, servers: str, original: str, days: int, status: int
+) -> None:
+    if original != "elsewhere":
+        retention_ms = {"weekly": 7, "monthly": 30}[original] * DAY_MS
+        admin.create_topic(original, partitions=1, configs={"retention.ms": retention_ms})
+    line = json.dumps({"topic": original, "timestamp": aged(days).timestamp_ms, "value": "1"})
+    run_here("-b", servers, "produce", f"{original}-{days}", "-J", stdin=line, status=status)
 
 
 def test_doctor_names_a_timestamp_that_blocks_retention(admin: Admin, servers: str) -> None:

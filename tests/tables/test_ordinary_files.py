@@ -140,6 +140,31 @@ def test_a_topic_with_a_schema_gets_no_plain_text(
     assert values == [encoded.value, encoded.value, b"2", b"2"]
 
 
+def test_a_copy_keeps_its_schema_or_is_refused(
+    send: Sending, admin: Admin, cluster: Cluster
+) -> None:
+    registry = ("--registry", "local")
+    Path("order.avsc").write_text(json.dumps(SCHEMA))
+    send("a.jsonl", '{"id": 1}\n', *registry, "--schema", "order.avsc")
+    send("a.txt", "gone:\n", "-K", ":", "--tombstones")
+    raw = run_here("consume", send.topic, "--json")[0]
+    decoded = run_here("consume", send.topic, "--json", *registry)[0]
+    copy = ("produce", "copy", "--json-lines")
+    for line in decoded.splitlines():
+        assert "--registry local encodes it again" in run_here(*copy, stdin=line, status=1)[1]
+    assert "is encoded already" in run_here(*copy, *registry, stdin=raw, status=1)[1]
+    Path("dump").write_text(decoded)
+    cluster.create_topic("plain", partitions=1)
+    with pytest.raises(ClientError, match='registry="local" encodes it again'):
+        admin.produce("plain", RecordFile("dump", format="json-lines"))
+    run_here(*copy, *registry, stdin=decoded)
+    assert [each.value for each in cluster.records("copy")] == [
+        each.value for each in cluster.records(send.topic)
+    ]
+    run_here("produce", "plain", "--json-lines", "--registry", "none", stdin=decoded)
+    assert json.loads(cluster.records("plain")[0].value) == {"id": 1}
+
+
 def test_binary_numbers_are_no_schema_ids(topic_with: Callable[..., str]) -> None:
     run_here("produce", topic_with((7).to_bytes(8)), stdin="text\n")
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.records.librdkafka_producer.expiry import ExpiryCheck
 from raftlog.records.librdkafka_producer.file_check import (
     NOTHING_SENT,
     Needs,
@@ -29,6 +30,7 @@ from raftlog.records.text.rejects import RefusedLines
 from raftlog.records.text.skipping import Skipping
 from raftlog.tables import DERIVE
 from raftlog.text.compression import Damaged
+from raftlog.text.spelling import as_option
 
 from ...command import CommandSession
 from ...terminal.output import print_error, print_json, print_text, progress_bar
@@ -68,6 +70,13 @@ class Input:
         self._checked_bytes = 0
         self._is_damaged = False
         self._is_table = False
+        self._is_table_of_topic = False
+        self._expiry = ExpiryCheck(
+            self.session,
+            self.options.topic,
+            as_option,
+            has_timestamp_field=self.layout.timestamp_field is not None,
+        )
         self._last: Record | None = None
         self._declared = self.types.declared
         if self.types.is_auto and not self.is_regular:
@@ -94,7 +103,9 @@ class Input:
     def _plain_check(self) -> PlainCheck:
         if self.encoding == AS_BYTES:
             return iter
-        return self.options.plain_check(self.session, lambda: self.recent)
+        return self.options.plain_check(
+            self.session, lambda: self.recent, is_json_lines=self.layout.is_json_lines
+        )
 
     def _infer_types(self) -> None:
         self.source.seek(self._start)
@@ -201,10 +212,15 @@ class Input:
     def _after_skip(self, rejects: RefusedLines | None, *, is_check: bool) -> Iterator[Record]:
         if self.is_regular:
             self.source.seek(self._start)
-        if not self.skip:
-            return self._all_records(rejects, is_check=is_check)
-        skipping = Skipping(self.skip, rejects)
-        return skipping.rest_of(self._all_records(skipping, is_check=is_check))
+        if self.skip:
+            skipping = Skipping(self.skip, rejects)
+            records = skipping.rest_of(self._all_records(skipping, is_check=is_check))
+        else:
+            records = self._all_records(rejects, is_check=is_check)
+        layout = self.layout
+        if not (self._is_table or layout.is_json_lines or layout.timestamp_field is not None):
+            return records  # They get the time of their sending.
+        return self._expiry.unexpired(records, rejects, is_copy=self._is_table_of_topic)
 
     def _all_records(self, rejects: RefusedLines | None, *, is_check: bool) -> Iterator[Record]:
         is_verbatim = self.encoding == AS_BYTES or self.layout.is_whole
@@ -225,6 +241,7 @@ class Input:
         rows, own_schema = table_rows(self.source, kind, self.layout, self.encoding, self._warn)
         self.has_partitions = rows.has_partitions
         self._is_table = True
+        self._is_table_of_topic = rows.is_from_topic
         registry = registry_for_rows(
             self.session, self.stack, self.options, self.schema, warn=self._warn
         )

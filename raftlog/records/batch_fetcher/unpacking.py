@@ -448,7 +448,8 @@ def _records(packed: Packed) -> Iterator[Consumed]:
             if start <= offset < end:
                 time_ms = base_ms + delta_ms if fixed_ms is None else fixed_ms
                 yield new(
-                    Consumed, (topic, number, offset, time_ms, key, value, headers, "", "", ())
+                    Consumed,
+                    (topic, number, offset, time_ms, key, value, headers, "", "", (), False),
                 )
             elif not base_offset <= offset < header.end_offset:
                 raise CorruptMessage(

@@ -5,7 +5,7 @@ helpers, too.
 
 sender.py              sends records and counts the results, also in transactions
 file_check.py          reads a whole file before its first record is sent
-expiry.py              warns of records that are older than the retention, for all writers
+expiry.py              refuses an import that is older than the retention, and warns other writers
 topics.py              what a writer knows of a topic, and which records it would refuse
 producers.py           creates librdkafka's producer
 connection_watch.py    frees that producer from a broker whose machine has vanished

@@ -165,19 +165,19 @@ def read_through(records: Iterable[Record], refresh: Callable[[int], None] | Non
         size_bytes = size_bytes_min(record)
         if size_bytes > needs.size_bytes:
             needs.size_bytes = size_bytes
-            needs.size_place = _place_of(record, number)
+            needs.size_place = place_of(record, number)
         if record.partition > needs.partition:
             needs.partition = record.partition
-            needs.partition_place = _place_of(record, number)
+            needs.partition_place = place_of(record, number)
         if record.key is None and not needs.keyless_place:
-            needs.keyless_place = _place_of(record, number)
+            needs.keyless_place = place_of(record, number)
         if (time_ms := record.timestamp_ms) > 0:
             if time_ms > needs.newest_ms:
                 needs.newest_ms = time_ms
-                needs.newest_place = _place_of(record, number)
+                needs.newest_place = place_of(record, number)
             if time_ms < needs.oldest_ms or not needs.oldest_place:
                 needs.oldest_ms = time_ms
-                needs.oldest_place = _place_of(record, number)
+                needs.oldest_place = place_of(record, number)
         if refresh is not None and number % REFRESH_EVERY == 0:
             refresh(number)
     return needs
@@ -203,5 +203,5 @@ def is_larger(record: Record, size_bytes_max: int) -> bool:
     return len(batches.encode_batch([alone])) > size_bytes_max
 
 
-def _place_of(record: Record, number: int) -> str:
+def place_of(record: Record, number: int) -> str:
     return f"record {number}" if record.row is None else f"line {record.row.line}"

@@ -71,7 +71,7 @@ class Placement:
         `partition_count` is None for a new topic, which gets as many partitions as the rows need.
         """
         if self.partitioner is not None:
-            ahead = _first_of(records)
+            ahead = first_of(records)
             placed = [record for record in ahead if record.partition != ANY_PARTITION]
             count = partition_count or 1 + max((record.partition for record in placed), default=0)
             places = {record.key: record.partition for record in placed if record.key}
@@ -96,7 +96,7 @@ def within(
     If the first records need more partitions, the keys choose for all records, so that no key is
     split. If only a later record needs more, the keys choose only for records like that one.
     """
-    ahead = _first_of(records)
+    ahead = first_of(records)
     needed_count = 1 + max((record.partition for record in ahead), default=ANY_PARTITION)
     is_kept = needed_count <= partition_count
     partitions = counted(partition_count, "partition")
@@ -121,7 +121,7 @@ def within(
             yield record._replace(partition=ANY_PARTITION)
 
 
-def _first_of(records: Iterator[Record]) -> list[Record]:
+def first_of(records: Iterator[Record]) -> list[Record]:
     """Take the first records out of the iterator, up to the limits. The caller must send them."""
     first = []
     size_bytes = 0

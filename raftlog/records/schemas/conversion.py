@@ -71,6 +71,9 @@ class Decoder:
         if self.has_key_schema(record):
             record = self._decoded(record, "key", earlier)
         record = self._decoded(record, "value", earlier)
+        # A tombstone gets the mark, too, so that a copy can be refused at its first record.
+        if not record.is_decoded and subject_of(record.topic, "value") in self._subjects:
+            record = record._replace(is_decoded=True)
         if not earlier:
             return record
         respelled = Respelled(*record)
@@ -142,7 +145,9 @@ class Decoder:
                 earlier[part] = partial(schema.to_earlier_json, frame.payload)
             if schema.may_have_length(frame.payload):
                 self._report(record, (part, frame.schema_id, LENGTH), f"the {part} {LENGTH}")
-        return record._replace(key=text) if part == "key" else record._replace(value=text)
+        if part == "key":
+            return record._replace(key=text, is_decoded=True)
+        return record._replace(value=text, is_decoded=True)
 
     def _report(self, record: Consumed, cause: object, reason: str) -> None:
         if (

@@ -95,6 +95,23 @@ def _has_usual_id(value: bytes, headers: Headers) -> bool:
     return frame.is_in_header or (isinstance(frame.schema_id, int) and frame.schema_id in USUAL_IDS)
 
 
+def _registry_form(spell: Spelling) -> str:
+    return "--registry {}" if spell is as_option else 'registry="{}"'
+
+
+def without_decoded(records: Iterable[Record], spell: Spelling) -> Iterator[Record]:
+    """Yield the records. Raise ClientError at one that a copy would store without its schema."""
+    form = _registry_form(spell)
+    for record in records:
+        if record.is_decoded:
+            raise ClientError(
+                "the input was decoded with a schema registry, so the copy would lose its schema; "
+                f"{form.format(ANY_REGISTRY)} or {form.format(LOCAL)} encodes it again, "
+                f"and {form.format(NO_REGISTRY)} sends it as plain JSON"
+            )
+        yield record
+
+
 def without_plain_values(
     records: Iterable[Record], topic: str, registry: str, spell: Spelling
 ) -> Iterator[Record]:
@@ -102,7 +119,7 @@ def without_plain_values(
     for record in records:
         is_as_read = record.value is None or "value" in record.as_bytes
         if not is_as_read and frame_of(record.value or b"", headers=record.headers) is None:
-            form = "--registry {}" if spell is as_option else 'registry="{}"'
+            form = _registry_form(spell)
             has = "seem to have" if registry == ANY_REGISTRY else "have"
             raise ClientError(
                 f"the values of {topic} {has} a schema, so plain text would break its readers; "

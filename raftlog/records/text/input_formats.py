@@ -40,6 +40,7 @@ RECORD_FIELDS: Final = (
     "value",
     "value_base64",
     "value_error",
+    "decoded",
     "headers",
     "partition",
     "timestamp",
@@ -393,7 +394,7 @@ def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
     `key_base64` and `value_base64` carry bytes. A header's value is a string, null or
     `{"base64": "…"}`. `partition` says where to send the record, and `topic` and `offset` where it
     was read. `key_error` and `value_error` say that a schema could not decode the bytes, so they
-    are not encoded either.
+    are not encoded either. `decoded` says that the record was read with its schemas.
 
     Raises ValueError for anything else, so that no part of a line is lost.
     """
@@ -426,6 +427,7 @@ def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
         NOW if timestamp_ms is None else timestamp_ms,
         source=fields["topic"] if isinstance(fields.get("topic"), str) else "",
         as_bytes=tuple(part for part in ("key", "value") if fields.get(f"{part}_error")),
+        is_decoded=bool(fields.get("decoded")),
     )
 
 

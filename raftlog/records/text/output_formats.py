@@ -38,6 +38,8 @@ def json_line(record: Consumed) -> bytes:
             fields[f"{name}_error"] = (
                 problem or f"the {name} was not written with a schema registry"
             )
+    if record.is_decoded:
+        fields["decoded"] = True
     if record.headers:
         fields["headers"] = [[name, _json_content(value)] for name, value in record.headers]
     return json.dumps(fields, ensure_ascii=False).encode() + b"\n"

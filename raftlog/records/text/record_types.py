@@ -39,6 +39,7 @@ class Record(NamedTuple):
     # Returns other schema ids and texts to try if the key or the value does not fit its schema.
     other_forms: Callable[[str], Iterable[tuple[Any, bytes]]] | None = None
     is_copy: bool = False  # If the topic lacks its partition, its key chooses one.
+    is_decoded: bool = False  # It was read with a registry, from a topic with a schema.
 
 
 class Consumed(NamedTuple):
@@ -56,6 +57,7 @@ class Consumed(NamedTuple):
     value_problem: str = ""
     # The parts ("key", "value") that name no schema, although their topic has one.
     plain: tuple[str, ...] = ()
+    is_decoded: bool = False  # It was read with a registry, and it or its topic has a schema.
 
 
 class Respelled(Consumed):

@@ -376,7 +376,7 @@ def test_select_records(cluster: Cluster, cli: CommandLine) -> None:
 
 def test_several_topics_and_patterns(cluster: Cluster, cli: CommandLine) -> None:
     for number, name in enumerate(("many-a", "many-b", "other")):
-        cluster.create_topic(name, partitions=2)
+        cluster.create_topic(name, partitions=2, config={"retention.ms": -1})
         lines = [
             {"key": str(row), "value": row, "timestamp": 1_700_000_000_000 + 10 * row + number}
             for row in range(5)
