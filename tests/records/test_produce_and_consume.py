@@ -196,7 +196,8 @@ def test_rejects_keep_the_order_of_a_compacted_topic(admin: Admin, tmp_path: Pat
 def test_a_refused_batch_is_sent_again_although_the_file_is_cut_off(
     admin: Admin, tmp_path: Path
 ) -> None:
-    admin.create_topic("cut", partitions=1, configs={"message.timestamp.before.max.ms": "1h"})
+    configs = {"message.timestamp.before.max.ms": "1h", "retention.ms": "-1"}
+    admin.create_topic("cut", partitions=1, configs=configs)
     lines = [
         {"value": "0", "timestamp": FIRST_MS},
         *({"value": str(number)} for number in range(1, 50)),
