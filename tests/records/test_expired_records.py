@@ -181,3 +181,12 @@ def test_jobs_warn_of_expired_records(admin: Admin, servers: str) -> None:
         mirror = ("mirror", "events", "--from", servers, "--to", target.bootstrap_servers)
         said = run_here(*mirror, "--topic-config", f"retention.ms={DAY_MS}", "--until-end")
     assert "events have already expired" in "".join(said)
+
+
+@pytest.mark.usefixtures("built_in_defaults")
+def test_a_cluster_without_settings_takes_any_back_fill() -> None:
+    line = json.dumps({"timestamp": aged(3650).timestamp_ms, "value": "1"})
+    with Cluster(1) as cluster:
+        for _ in range(2):  # The first run creates the topic.
+            run_here("-b", cluster.bootstrap_servers, "produce", "old", "-J", stdin=line)
+        assert len(cluster.records("old")) == 2
