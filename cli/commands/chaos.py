@@ -416,7 +416,7 @@ def print_verdict(verdict: Verdict, *, unsure: int | None = None) -> None:
         "no anomalies" if verdict.is_clean else f"anomalies: {describe_kinds(verdict.anomalies)}"
     )
     print_text(describe_losses(verdict))
-    if verdict.acks_1.lost:
+    if verdict.has_tolerated_losses:
         print_text(WHY_ACKS_1_LOSES)
     counts = (
         f"{verdict.operations:,} operations, {verdict.sends_acknowledged:,} writes acknowledged, "

@@ -11,7 +11,7 @@ from raftlog.text.decoding import NotText, decode_line
 from .checking import histories
 
 
-def check_history(path: Path) -> histories.Verdict:
+def check_history(path: Path, *, may_lose_acks_1: bool = True) -> histories.Verdict:
     """Read a file of JSON lines, which may be compressed, and look for anomalies.
 
     Raises ClientError, RaftlogError.
@@ -21,4 +21,4 @@ def check_history(path: Path) -> histories.Verdict:
             decode_line(line, f"{path}, line {number}")
             for number, line in enumerate(lines_in(file, str(path)), 1)
         )
-    return histories.check(operations)
+    return histories.check(operations, may_lose_acks_1=may_lose_acks_1)

@@ -133,7 +133,7 @@ def _record_summary(outcome: Outcome) -> Iterator[str]:
         yield f"the check found {describe_kinds(verdict.anomalies)}"
     if outcome.expects_loss and verdict.acks_all.lost:
         yield LOSS_IS_EXPECTED
-    if verdict.acks_1.lost:
+    if verdict.has_tolerated_losses:
         yield WHY_ACKS_1_LOSES
 
 

@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 
 from raftlog.admin.connected import connect
 from raftlog.admin.elections import ElectionAdmin
+from raftlog.admin.queries.configs import visible_configs
 from raftlog.admin.queries.groups import commits_of
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import Brokers
@@ -66,6 +67,7 @@ CLIENTS_KILLED_EVERY_S: Final = 15.0
 READ_LATELY_S: Final = 2.0
 # Long, because nodes may be down, including the active controller.
 ADMIN_TIMEOUT_S: Final = 30.0
+EARLY_ACKS: Final = "early.acks.enable"
 
 
 class _Expected(NamedTuple):
@@ -74,6 +76,19 @@ class _Expected(NamedTuple):
     names: Sequence[str]
     since_ns: int
     first_fault: int
+
+
+def may_lose_acks_1(servers: str) -> bool:
+    """True unless each broker says that it answers acks=1 like acks=all. Raises ClientError.
+
+    Apache Kafka and raftlog 0.8.0 answer before the followers have a record, and lack the setting.
+    """
+    with Brokers(Session(servers, timeout_s=READY_TIMEOUT_S)) as brokers:
+        return any(
+            visible_configs(brokers, "broker", [name], [EARLY_ACKS])[name].get(EARLY_ACKS)
+            != "false"
+            for name in map(str, brokers.node_ids())
+        )
 
 
 class ChaosRun:
@@ -100,6 +115,7 @@ class ChaosRun:
         self.problems: list[str] = []
         self._missed_limits: list[str] = []
         self._is_stuck = False  # True if a step has failed twice in the same way.
+        self._may_lose_acks_1 = True
         self._load: Load | None = None  # The highest at which a limit was missed.
         self._judged: list[tuple[str, bool]] = []  # The expectations of the present round.
         self.topic = (
@@ -151,6 +167,7 @@ class ChaosRun:
         servers = self._start_cluster()
         self._event_watch = EventWatch(servers, only_new=self.cluster is None)
         self._event_watch.start()
+        self._may_lose_acks_1 = may_lose_acks_1(servers)
         self._create_topics(servers)
         self._start_clients(servers)
         if self.cluster is not None:
@@ -643,7 +660,7 @@ class ChaosRun:
         )
         self.timeline.note_missing_events()
         self.log("checking the history")
-        verdict = check_history(self.history)
+        verdict = check_history(self.history, may_lose_acks_1=self._may_lose_acks_1)
         self.reader.read_new()
         from_followers = self.reader.rack_reads.from_followers if self.options.in_racks else None
         if from_followers == 0:

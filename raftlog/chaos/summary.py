@@ -149,9 +149,11 @@ def describe_losses(verdict: Verdict) -> str:
         f"{risky.lost:,} of {risky.acknowledged:,} with acks=1"
     )
     lost_writes = sum(anomaly.kind == "lost_write" for anomaly in verdict.anomalies)
-    if lost_writes > safe.lost:
-        others = counted(lost_writes - safe.lost, "other record")
-        text += f"; lost_write counts those with acks=all, and {others} that a consumer had read"
+    forbidden = safe.lost if verdict.may_lose_acks_1 else safe.lost + risky.lost
+    if lost_writes > forbidden:
+        which = "those with acks=all" if verdict.may_lose_acks_1 else "these"
+        others = counted(lost_writes - forbidden, "other record")
+        text += f"; lost_write counts {which}, and {others} that a consumer had read"
     return text
 
 

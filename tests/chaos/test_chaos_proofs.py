@@ -19,6 +19,7 @@ from raftlog.chaos.outcome import Outcome
 from raftlog.chaos.scenario import ACTIONS, REPAIRS
 from raftlog.chaos.watch import NodeReplicas, PartitionView, TopicView
 from raftlog.protocol.history import ClusterEvent, Kind, Why
+from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover
 
@@ -138,6 +139,12 @@ def all_in_one_file(directory: Path) -> str:
         encoding="utf-8",
     )
     return str(path)
+
+
+@pytest.mark.parametrize(("early_acks", "may_lose"), [("false", False), ("true", True)])
+def test_a_run_asks_the_cluster_whether_acks_1_may_be_lost(early_acks: str, may_lose: bool) -> None:
+    with Cluster(1, settings={"early.acks.enable": early_acks}) as cluster:
+        assert run.may_lose_acks_1(cluster.bootstrap_servers) == may_lose
 
 
 def run_once(scenario: str, directory: Path) -> Outcome:

@@ -162,6 +162,8 @@ def test_the_state_is_printed_in_words(capsys: pytest.CaptureFixture[str]) -> No
 def test_the_losses_explain_the_count_of_lost_writes() -> None:
     lost = (Anomaly("lost_write", "", ()),) * 5
     assert describe_losses(Verdict(lost, 1, 1, 1, Losses(5, 9), Losses(4, 9))).endswith("acks=1")
+    strict = Verdict(lost, 1, 1, 1, Losses(1, 9), Losses(4, 9), may_lose_acks_1=False)
+    assert describe_losses(strict).endswith("acks=1")
     assert "and 2 other records that a consumer had read" in describe_losses(
         Verdict(lost, 1, 1, 1, Losses(3, 9), Losses(4, 9))
     )

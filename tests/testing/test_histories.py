@@ -114,6 +114,19 @@ def test_acks_one_may_be_lost() -> None:
     assert script.anomalies() == []
 
 
+@pytest.mark.parametrize("was_read", [False, True])
+def test_a_loss_with_acks_one_is_an_anomaly_if_the_cluster_promises_none(was_read: bool) -> None:
+    script = Script()
+    script.send(1, 0, acks="1")
+    if was_read:
+        script.poll((0, 1))
+    script.final()
+    verdict = histories.check(histories.parse(script.lines), may_lose_acks_1=False)
+    assert [anomaly.kind for anomaly in verdict.anomalies] == ["lost_write"]
+    assert (verdict.acks_all.lost, verdict.acks_1.lost) == (0, 1)
+    assert not verdict.has_tolerated_losses
+
+
 def test_reads_of_what_was_never_sent_or_was_refused() -> None:
     script = Script()
     script.send(2, None, outcome="fail")

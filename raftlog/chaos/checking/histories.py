@@ -48,7 +48,8 @@ These anomalies are found, each with the operations that prove it:
     group_offset_moved_back a group has an offset from an earlier commit
 
 The check also counts the acknowledged records that are missing, for acks=all and for acks=1. A loss
-with acks=1 is no anomaly, unless a consumer has read the record.
+with acks=1 is no anomaly, unless a consumer has read the record. But `chaos run` reports each such
+loss as lost_write if its cluster answers acks=1 like acks=all, as raftlog does by default.
 
 Histories of compacted topics can't be checked. Records before the first one of the final read may
 have been deleted, so they are not reported as missing.
@@ -120,18 +121,28 @@ class Verdict:
     records_read: int
     acks_all: Losses = Losses()
     acks_1: Losses = Losses()
+    may_lose_acks_1: bool = True  # If not, each of these losses is an anomaly.
 
     @property
     def is_clean(self) -> bool:
         return not self.anomalies
 
+    @property
+    def has_tolerated_losses(self) -> bool:
+        return self.may_lose_acks_1 and self.acks_1.lost > 0
 
-def check(operations: list[Operation]) -> Verdict:
-    """Check a history. The anomalies are in the order of `ANOMALIES`."""
+
+def check(operations: list[Operation], *, may_lose_acks_1: bool = True) -> Verdict:
+    """Check a history. The anomalies are in the order of `ANOMALIES`.
+
+    `may_lose_acks_1` is false for a cluster that answers acks=1 like acks=all.
+    """
     view, torn = transactions.settle(View(operations))
     safe = _acknowledged(view, acks="all")
     risky = _acknowledged(view, acks="1")
-    lost = list(_lost_writes(view, safe))
+    lost_safe = list(_lost_writes(view, safe))
+    lost_risky = list(_lost_writes(view, risky))
+    lost = lost_safe if may_lose_acks_1 else lost_safe + lost_risky
     found = [
         *torn,
         *transactions.copies(view),
@@ -154,8 +165,9 @@ def check(operations: list[Operation]) -> Verdict:
         len(operations),
         acknowledged,
         records_read,
-        acks_all=Losses(len(lost), len(safe)),
-        acks_1=Losses(sum(1 for _ in _lost_writes(view, risky)), len(risky)),
+        acks_all=Losses(len(lost_safe), len(safe)),
+        acks_1=Losses(len(lost_risky), len(risky)),
+        may_lose_acks_1=may_lose_acks_1,
     )
 
 
