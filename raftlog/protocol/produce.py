@@ -41,6 +41,8 @@ NodeEndpoint: TypeAlias = tuple[int, str, int, str | None]  # node id, host, por
 
 # A topic without partitions counts as one. Each takes microseconds on the event loop.
 PARTITIONS_PER_REQUEST_MAX: Final = 200_000
+# Longer than a slow flush, and than the 2 s after which a follower that has vanished is fenced.
+ACKS_1_WAIT_MS_MIN: Final = 3000
 FLEXIBLE_FROM: Final = 9
 TOPIC_IDS_FROM: Final = 13
 _RECORD_ERRORS_FROM: Final = 8
@@ -73,6 +75,16 @@ class ProduceRequest(NamedTuple):
     timeout_ms: int
     topics: list[tuple[Topic, list[tuple[int, memoryview | None]]]]
     records_at: Sequence[int] = ()
+
+
+def wait_limit_ms(request: ProduceRequest) -> int:
+    """Return how long the batches of a request may wait for the disk and for the followers.
+
+    Kafka ignores the timeout of a request with acks=1, so its client may send any value, even 0.
+    """
+    if request.acks == 1 and request.timeout_ms < ACKS_1_WAIT_MS_MIN:
+        return ACKS_1_WAIT_MS_MIN
+    return request.timeout_ms
 
 
 class RecordError(NamedTuple):

@@ -267,7 +267,7 @@ def test_produce_with_acks_1_gets_its_response_at_once(version: int) -> None:
     response = world.begin(ApiKey.PRODUCE, version, produce_fields((0, BATCH), version=version))
     assert isinstance(response, list)
     _, answer = messages.decode_response(ApiKey.PRODUCE, version, b"".join(response))
-    assert world.replicas.appended == [(TopicPartition("t", 0), BATCH, 1, 1500)]
+    assert world.replicas.appended == [(TopicPartition("t", 0), BATCH, 1, 3000)]
     (topic,) = answer.responses
     assert (topic.topic_id if version >= 13 else topic.name) == (TOPIC_ID if version >= 13 else "t")
     (item,) = topic.partition_responses

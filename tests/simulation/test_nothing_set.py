@@ -39,12 +39,12 @@ class Writer:
         self._values = (str(number).encode().ljust(size_bytes) for number in count())
         self.acknowledged = [b"first"]
 
-    async def write(self, *, age_ms: int = 0) -> ErrorCode:
+    async def write(self, *, age_ms: int = 0, timeout_ms: int = 500) -> ErrorCode:
         cluster = self._cluster
         value = next(self._values)
         batch = encode_batch([Record(0, cluster.clocks[1].wall_ms() - age_ms, None, value)])
         topic = {"name": "orders", "partition_data": [{"index": 0, "records": batch}]}
-        fields = {"transactional_id": None, "acks": 1, "timeout": 500, "topic_data": [topic]}
+        fields = {"transactional_id": None, "acks": 1, "timeout": timeout_ms, "topic_data": [topic]}
         port, _ = cluster.ports_of(cluster.newest.partition(ORDERS).leader)
         answer = await self._client.ask(port, ApiKey.PRODUCE, fields)
         code = answer.responses[0].partition_responses[0].error_code
@@ -77,24 +77,27 @@ def test_a_power_cut_of_all_nodes_loses_nothing() -> None:
 
 @pytest.mark.parametrize("size_bytes", [0, 300_000], ids=["fast path", "general path"])
 def test_acks_1_waits_for_the_followers_unless_a_setting_says_otherwise(size_bytes: int) -> None:
-    async def write_beside_a_frozen_follower(cluster: OperatedCluster, writer: Writer) -> ErrorCode:
+    async def waits_for_a_frozen_follower(cluster: OperatedCluster, writer: Writer) -> bool:
         resume = cluster.pause(next(each for each in followers(cluster) if each != 1))
-        code = await writer.write()
+        write = asyncio.ensure_future(writer.write(timeout_ms=0))
+        await asyncio.sleep(0.5)
+        has_waited = not write.done()
         resume()
+        assert await write == ErrorCode.none
         await asyncio.sleep(1)
-        return code
+        return has_waited
 
     async def main() -> None:
         cluster = await with_orders(voters=1)
         writer = Writer(cluster, size_bytes=size_bytes)
-        assert await write_beside_a_frozen_follower(cluster, writer) == ErrorCode.request_timed_out
-        for value, expected in ("true", ErrorCode.none), ("false", ErrorCode.request_timed_out):
+        assert await waits_for_a_frozen_follower(cluster, writer)
+        for value, expected in ("true", False), ("false", True):
             change = {"name": "early.acks.enable", "config_operation": 0, "value": value}
             resource = {"resource_type": 4, "resource_name": "", "configs": [change]}
             fields = {"resources": [resource], "validate_only": False}
             await cluster._client().ask_anyone(ApiKey.INCREMENTAL_ALTER_CONFIGS, fields)
             await asyncio.sleep(1)
-            assert await write_beside_a_frozen_follower(cluster, writer) == expected
+            assert await waits_for_a_frozen_follower(cluster, writer) == expected
 
     virtual_time.run(main())
 

@@ -64,6 +64,7 @@ from raftlog.protocol.produce import (
     Topic,
     encode_produce_response,
     parse_produce_request,
+    wait_limit_ms,
 )
 from raftlog.server.answers import awaited
 from raftlog.server.apis.produce_warnings import MalformedBatchWarnings
@@ -252,7 +253,7 @@ class ProduceHandler:
                     name,
                     batch,
                     acks=self._replicas.required_acks(request.acks),
-                    timeout_ms=request.timeout_ms,
+                    timeout_ms=wait_limit_ms(request),
                     on_due=context.extend_timeout,
                 )
             except InvalidTxnState:
@@ -368,7 +369,7 @@ class ProduceHandler:
                     name,
                     records,
                     acks=self._replicas.required_acks(request.acks),
-                    timeout_ms=request.timeout_ms,
+                    timeout_ms=wait_limit_ms(request),
                     verification=verification,
                     on_due=context.extend_timeout,
                 )

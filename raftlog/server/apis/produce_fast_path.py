@@ -41,6 +41,7 @@ from raftlog.protocol.produce import (
     RepeatedRequest,
     RepeatedResponse,
     parse_produce_request,
+    wait_limit_ms,
 )
 from raftlog.server.apis.fetch_in_sync import LastReplicaFetch
 from raftlog.server.apis.produce import BATCHES_AT_ONCE_MAX, ProduceHandler
@@ -109,7 +110,7 @@ class LastRequest:
         self.hosted = hosted
         self.names = names
         self.acls = acls  # The value of `Access.acls` when the request was authorized.
-        self.acks = acks, request.timeout_ms
+        self.acks = acks, wait_limit_ms(request)
         self.asks_for_one = request.acks == 1
         self.is_transactional = request.transactional_id is not None
 
