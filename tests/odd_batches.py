@@ -168,7 +168,9 @@ def parsed(content: bytes, count: int, *, offsets: bool) -> list[tuple[int, bool
         header_count = stream.number()
         require(header_count >= 0)
         for _ in range(header_count):
-            require(stream.field() is not None)
+            key = stream.field()
+            require(key is not None)
+            key.decode()  # Its error is a ValueError.
             stream.field()
         require(stream.tell() - start == size)
     require(not stream.read())
@@ -228,6 +230,7 @@ MISLEADING = {
     "delta outside": batch_of(records((0, 1, 6))),
     "value length -2": batch_of(records(value=varint(-2))),
     "a varint of 33 bits": batch_of(records(value=b"\x82\x80\x80\x80\x10v")),
+    "a header key that is not UTF-8": batch_of(records(headers=b"\2\2\xff\1")),
     "gzip, record length": gzipped(b"\x0e" + SMALL[1:]),
 }
 REFUSED = MALFORMED | BADLY_COMPRESSED | MISLEADING
@@ -238,10 +241,12 @@ ACCEPTED = {
     "plain": GOOD,
     "large": batch_of(LARGE),
     "a varint of five bytes": batch_of(records(value=b"\x82\x80\x80\x80\0v")),
-    "a header key that is not UTF-8": batch_of(records(headers=b"\2\2\xff\1")),
+    "a header key beyond ASCII": batch_of(records(headers=b"\2" + sized("größe".encode()) + b"\1")),
     "MaxTimestamp too early": batch_of(records(delta_ms=5)),
     "MaxTimestamp too late": batch_of(records(delta_ms=-5)),
     "gzip, two members": batch_of(gzip.compress(SMALL[:5]) + gzip.compress(SMALL[5:]), GZIP),
+    "gzip, empty first member": batch_of(gzip.compress(b"") + gzip.compress(SMALL), GZIP),
+    "gzip, empty last member": batch_of(gzip.compress(SMALL) + gzip.compress(b""), GZIP),
     "gzip with padding": batch_of(gzip.compress(SMALL) + bytes(30), GZIP),
     "snappy without framing": batch_of(snappy.compress(LARGE), SNAPPY),
     "snappy, three blocks": batch_of(xerial(SMALL[:5], b"", SMALL[5:]), SNAPPY),

@@ -33,6 +33,9 @@ _LZ4_BLOCK_SIZE_MASK: Final = 0x7FFFFFFF
 _LZ4_EMPTY_BLOCK: Final = b"\0\0\0\x80"
 _GZIP_WINDOW_BITS: Final = 31
 _GZIP_SIZE_BYTES: Final = 4  # A member ends with the size of its content.
+# The CRC and the size of an empty member, and the start of the next member. If these bytes are
+# part of the data instead, the batch is only compressed again without need.
+_GZIP_AFTER_EMPTY_MEMBER: Final = bytes(8) + b"\x1f\x8b\x08"
 _SNAPPY_SIZE_BYTES: Final = 4
 _XXH32_PRIMES: Final = (2654435761, 2246822519, 3266489917, 668265263, 374761393)
 _UINT32: Final = 0xFFFFFFFF
@@ -77,12 +80,18 @@ def decompressed_payload(payload: memoryview, codec: int, *, size_bytes_max: int
 
     # librdkafka is stuck at a batch that has more than one member, stream or frame of these codecs.
     if codec == Compression.GZIP:
-        is_single = int.from_bytes(payload[-_GZIP_SIZE_BYTES:], "little") == len(records)
+        is_single = _is_one_gzip_member(payload, len(records))
     elif codec == Compression.SNAPPY:
         is_single = is_one_snappy_stream(payload)
     else:
         is_single = len(frame) == len(payload)
     return Content(records, not is_single)
+
+
+def _is_one_gzip_member(payload: memoryview, content_bytes: int) -> bool:
+    """True if the last member of intact gzip data has all content, and follows no empty member."""
+    last_bytes = int.from_bytes(payload[-_GZIP_SIZE_BYTES:], "little")
+    return last_bytes == content_bytes and _GZIP_AFTER_EMPTY_MEMBER not in bytes(payload)
 
 
 def _padded_snappy(payload: memoryview, size_bytes_max: int) -> bytes | None:

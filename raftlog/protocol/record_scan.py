@@ -8,6 +8,7 @@ Source: https://kafka.apache.org/documentation/#record, and Kafka's LogValidator
 
 from __future__ import annotations
 
+from types import FunctionType
 from typing import TYPE_CHECKING, Final
 
 from raftlog.errors import MalformedBatch
@@ -142,7 +143,7 @@ def skip_usual_records(
             start = end
         else:
             encoded_index = end_index * 2
-    except IndexError:
+    except (IndexError, UnicodeDecodeError):
         pass
     return start, encoded_index >> 1, header_count, largest_delta_ms
 
@@ -159,14 +160,39 @@ def end_of_long_field(content: bytes, at: i64) -> i64:
     return BEYOND
 
 
-def _end_of_usual_headers(content: bytes, at: i64, count: i64) -> i64:
-    """Return the position after the headers. Raises IndexError if one is unusual."""
+_IS_COMPILED: Final = not isinstance(end_of_long_field, FunctionType)
+
+
+def _is_ascii(content: bytes, at: i64, end: i64) -> bool:
     byte: i64
+    while at < end:
+        byte = content[at]
+        if byte >= 0x80:
+            return False
+        at += 1
+    return True
+
+
+def _end_of_usual_headers(content: bytes, at: i64, count: i64) -> i64:
+    """Return the position after the headers.
+
+    Raises IndexError if one is unusual, and UnicodeDecodeError if its key is not UTF-8.
+    """
+    byte: i64
+    key_at: i64
     while count:
         count -= 1
         byte = content[at]
-        at = at + FIELD_BYTES[byte] if byte < 0x80 else end_of_long_field(content, at)
-        byte = content[at]
+        if byte < 0x80:
+            key_at = at + 1
+            at += FIELD_BYTES[byte]
+        else:
+            key_at = at + 2 if content[at + 1] < 0x80 else at + 3
+            at = end_of_long_field(content, at)
+        byte = content[at]  # This also proves that the key ends within the content.
+        # Decoding a key takes 50 ns. A loop over 11 bytes takes 15 ns if compiled, else 500 ns.
+        if not (_IS_COMPILED and _is_ascii(content, key_at, at)):
+            content[key_at:at].decode()
         at = at + NULLABLE_FIELD_BYTES[byte] if byte < 0x80 else end_of_long_field(content, at)
     if at > len(content):
         raise IndexError
@@ -286,7 +312,13 @@ class RecordScan:
         self.item_count += 2
         if content[self._at] & 1:
             raise self._malformed("has a header with a null key")
-        self._at = _skip_bytes(content, _skip_bytes(content, self._at))
+        _, key_at = _read_int(content, self._at)
+        key_end = _skip_bytes(content, self._at)
+        self._at = _skip_bytes(content, key_end)
+        try:
+            content[key_at:key_end].decode()
+        except UnicodeDecodeError:  # Kafka stores such a key, but Python's consumers stop at it.
+            raise self._malformed("has a header whose key is not UTF-8") from None
         self._headers_left -= 1
         if not self._headers_left:
             self._end_record()

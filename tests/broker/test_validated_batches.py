@@ -121,6 +121,8 @@ def test_what_kafka_accepts_is_stored_unchanged_or_corrected(run: Any) -> None:
             "MaxTimestamp too early",
             "MaxTimestamp too late",
             "gzip, two members",
+            "gzip, empty first member",
+            "gzip, empty last member",
             "gzip with padding",
             "snappy, two streams",
             "snappy with padding",

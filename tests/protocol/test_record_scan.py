@@ -101,6 +101,21 @@ def test_usual_records_need_only_the_flat_loop() -> None:
     assert skip_usual_records(content, 0, 0, 3, True, 0, 0) == (len(content), 3, 6, 0)
 
 
+@pytest.mark.parametrize("size_bytes", [0, 100, 9000])
+def test_a_header_key_must_be_utf_8(size_bytes: int) -> None:
+    def with_key(key: bytes) -> bytes:
+        return records(headers=varint(2) + b"\2h\1" + sized(key) + sized(b"\xa9\xff"))
+
+    filler = b"k" * size_bytes
+    for text in "", "é", "\U0001f600":
+        content = with_key(text.encode() + filler)
+        assert skip_usual_records(content, 0, 0, 3, True, 0, 0) == (len(content), 3, 6, 0)
+    for wrong in b"\xff", b"\x80", b"\xc3", b"\xc0\x80", b"\xed\xa0\x80":
+        for key in wrong + filler, filler + wrong:
+            with pytest.raises(MalformedBatch, match=r"record 0 .* key is not UTF-8"):
+                step_count(scan_of(with_key(key), 3))
+
+
 def test_a_step_is_short_with_many_records_and_with_many_headers() -> None:
     count = 20 * STEP_ITEMS
     assert step_count(scan_of(records(range(count)), count)) == 20
