@@ -45,7 +45,8 @@ IDLE_SHARE: Final = 8  # An account is alone if all others hold less than this f
 SHARED_RESPONSE_BYTES: Final = 4 * 2**20
 SHARED_RESPONSE_SHARE: Final = 12
 WAITED_RESPONSE_BYTES: Final = 2**20  # The copied records of a response after a wait in line.
-# Waiters get this much in one turn of the event loop, because they all begin to work in the next.
+# Accounts get this much in one turn of the event loop, because they all begin to work in the next.
+# Further ones wait in line, even if there is room.
 GRANTED_BYTES_PER_TURN: Final = 4 * 2**20
 
 # Checks are counted instead of seconds, so that a pause of this process makes no client look slow.
@@ -253,6 +254,7 @@ class MemoryBudget:
         self._huge: Account | None = None  # It receives a huge request, or is in line for that.
         self._huge_line: deque[_Waiter] = deque()
         self._is_serving_scheduled = False
+        self._admitted_bytes = 0  # What was taken without a wait in this turn of the event loop.
         self._timer: asyncio.TimerHandle | None = None
         self._warned_s: float | None = None
 
@@ -344,10 +346,17 @@ class MemoryBudget:
                 self._huge_line.append(waiter)
                 return False
             self._huge = account
-        if not self.is_short and self._full_limit(waiter, account.pace) is None:
-            return True
-        self._enqueue(waiter)
-        return False
+        is_crowded = self.is_short or self._admitted_bytes >= GRANTED_BYTES_PER_TURN
+        if is_crowded or self._full_limit(waiter, account.pace) is not None:
+            self._enqueue(waiter)
+            return False
+        if not self._admitted_bytes:
+            asyncio.get_running_loop().call_soon(self._begin_turn)
+        self._admitted_bytes += size_bytes
+        return True
+
+    def _begin_turn(self) -> None:
+        self._admitted_bytes = 0
 
     def end_huge_request(self, account: Account) -> None:
         """Let the next huge request begin, if this account had the last one."""

@@ -186,7 +186,7 @@ class FrameBuffer:
 
         Views of the old one may be in use, so it must not change.
         """
-        pending = bytes(self._view[self.start : self.end])
+        pending = self._view[self.start : self.end]
         # With mmap, only the pages that were used take memory, and the system gets them back at
         # once. With 1,000 connections, that saves up to 64 MB.
         self._buffer = (
@@ -195,6 +195,6 @@ class FrameBuffer:
             else bytearray(size_bytes)
         )
         self._view = memoryview(self._buffer)
-        self._buffer[: len(pending)] = pending
+        self._view[: len(pending)] = pending
         self.start = 0
         self.end = len(pending)

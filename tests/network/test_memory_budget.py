@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from unittest import mock
 
 import pytest
 from test_connection import answer, read_response, request, serving
@@ -358,5 +359,23 @@ def test_the_size_adapts_as_soon_as_the_budget_is_used(run):
         account.add_response(MIB)
         assert budget.size_bytes_max == 48 * MIB
         account.close()
+
+    run(main())
+
+
+def test_a_crowd_gets_its_memory_over_several_turns_although_there_is_room(run):
+    """Otherwise all would be received and appended in one turn, which blocks the event loop."""
+    budget = MemoryBudget(1024 * MIB)
+    per_turn = memory_budget.GRANTED_BYTES_PER_TURN // MIB
+
+    async def main():
+        accounts = [memory_budget.Account(budget, mock.Mock()) for _ in range(5 * per_turn)]
+        admitted = [account.reserve_request(MIB, lambda: None) for account in accounts]
+        assert sum(admitted) == per_turn
+        for turn in range(2, 6):
+            await asyncio.sleep(0)
+            assert budget.used_bytes == turn * per_turn * MIB
+        for account in accounts:
+            account.close()
 
     run(main())
