@@ -60,8 +60,9 @@ class Progress:
     log_end_offset: Offset = UNKNOWN_OFFSET
     log_start_offset: Offset = UNKNOWN_OFFSET
     broker_epoch: BrokerEpoch = NO_BROKER_EPOCH
-    # The leader's log end at the time of the last fetch.
-    leader_end_at_fetch: Offset = UNKNOWN_OFFSET
+    # The leader's log end at an earlier fetch, and the time of that fetch.
+    goal_offset: Offset = UNKNOWN_OFFSET
+    goal_ms: int = LONG_AGO_MS
     fetched_ms: int = LONG_AGO_MS
     # Outside the ISR: by when its next fetch must come. It may have lost its link, or stopped.
     expected_until_ms: int = LONG_AGO_MS
@@ -263,11 +264,15 @@ class LeaderState:
 
         if fetch_offset >= leader_end_offset:
             progress.caught_up_ms = max(progress.caught_up_ms, now_ms)
-        elif fetch_offset >= progress.leader_end_at_fetch:
-            # The follower has all records that existed at its previous fetch. That must be enough,
+        elif fetch_offset >= progress.goal_offset:
+            # The follower has all records that existed at an earlier fetch. That must be enough,
             # because under steady writes it never reaches the current end.
-            progress.caught_up_ms = max(progress.caught_up_ms, progress.fetched_ms)
-        progress.leader_end_at_fetch = max(progress.leader_end_at_fetch, leader_end_offset)
+            progress.caught_up_ms = max(progress.caught_up_ms, progress.goal_ms)
+        # A member of the ISR keeps its goal, because the waiting writes may fill many fetches.
+        # Another follower must reach it with one, or it would hold back writes from far behind.
+        if fetch_offset >= progress.goal_offset or follower not in self.maximal_isr:
+            progress.goal_offset = max(progress.goal_offset, leader_end_offset)
+            progress.goal_ms = now_ms
         if follower not in self.isr:
             # A follower with a slow disk or link must be able to join, too.
             round_ms = 0 if progress.fetched_ms == LONG_AGO_MS else now_ms - progress.fetched_ms
@@ -316,7 +321,7 @@ class LeaderState:
         for node_id in followers:
             progress = self.followers.get(node_id)
             if progress is not None and node_id not in self.maximal_isr:
-                progress.caught_up_ms = progress.fetched_ms = LONG_AGO_MS
+                progress.caught_up_ms = progress.goal_ms = progress.fetched_ms = LONG_AGO_MS
                 progress.log_end_offset = UNKNOWN_OFFSET
                 progress.timed = ()
 

@@ -222,6 +222,29 @@ def test_a_follower_that_is_one_fetch_behind_counts_as_caught_up() -> None:
         assert shrink(state, end=number * 10 + 5, now_ms=number * 400 + 100) is None
 
 
+def test_a_member_that_is_many_fetches_but_little_time_behind_stays() -> None:
+    state = leader(isr=(1, 2))
+    # A producer keeps 16 batches in flight. Each fills a fetch, and is committed after 320 ms.
+    for offset in range(500):
+        fetch(state, 2, offset, end=offset + 16, now_ms=offset * 20)
+        assert shrink(state, end=offset + 16, now_ms=offset * 20 + 10) is None
+
+
+def test_a_member_that_fetches_steadily_but_falls_behind_leaves() -> None:
+    state = leader(isr=(1, 2))
+    for offset in range(101):
+        fetch(state, 2, offset, end=2 * offset, now_ms=offset * 20)
+    # Its newest record is LAG_MS_MAX old.
+    assert shrink(state, end=200, now_ms=2001) == (1,)
+
+
+def test_a_follower_that_is_many_fetches_behind_the_isr_holds_back_no_write() -> None:
+    state = leader(isr=(1,))
+    for offset in range(100):
+        fetch(state, 2, offset, end=offset + 16, now_ms=offset * 20)
+        assert advance(state, offset + 16, now_ms=offset * 20) == offset + 16
+
+
 @pytest.mark.parametrize(
     ("code", "verdict"),
     [
