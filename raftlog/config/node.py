@@ -309,6 +309,11 @@ class Settings(ArchiveSettings):
         ),
         CLUSTER_WIDE,
     )
+    slow_broker_demotion_enable: bool = setting(
+        True,
+        "The controller moves leaderships and ISRs away from a broker that is much slower than "
+        "the others. Switch it off on all controllers to keep a distant replica in sync.",
+    )
     initial_broker_registration_timeout_ms: int = setting(
         60000, "A broker stops if it cannot register within this time.", minimum=1
     )

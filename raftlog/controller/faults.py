@@ -41,7 +41,10 @@ class Faults:
 
     def begin(self) -> None:
         """Forget all reports, because this controller becomes active."""
-        self._judge = Judge(lag_ms_max=self._settings.replica_lag_time_max_ms)
+        self._judge = Judge(
+            lag_ms_max=self._settings.replica_lag_time_max_ms,
+            demotes_slow=self._settings.slow_broker_demotion_enable,
+        )
         self._verdict = Verdict()
         self._judge_due_ms = 0
         self._decided_offset: Offset = -1  # The metadata to which `_verdict` was last applied.

@@ -85,8 +85,9 @@ class _Standstill:
 class Judge:
     """The latest facts of all brokers. A new active controller starts without any."""
 
-    def __init__(self, *, lag_ms_max: int) -> None:
-        """`lag_ms_max` is `replica.lag.time.max.ms`."""
+    def __init__(self, *, lag_ms_max: int, demotes_slow: bool) -> None:
+        """The arguments are `replica.lag.time.max.ms` and `slow.broker.demotion.enable`."""
+        self._demotes_slow = demotes_slow
         self._background_hang_ms_max = background_hang_ms_max(lag_ms_max)
         self._reports: dict[NodeId, Report] = {}
         self._standstills: dict[NodeId, _Standstill] = {}
@@ -175,8 +176,8 @@ class Judge:
         """Return the faults of the live brokers. `image` has those that were found before."""
         broken, demoted = self._judge_links(image, live, now_ms)
         faults = self._judge_disks(image, live, now_ms)
-        brokers = [image.brokers[node_id] for node_id in live]
-        slow = self._pace.judge(brokers, self._recent_reports(now_ms), now_ms=now_ms)
+        compared = [image.brokers[node_id] for node_id in live] if self._demotes_slow else []
+        slow = self._pace.judge(compared, self._recent_reports(now_ms), now_ms=now_ms)
         for node_id, found in slow.items():
             own = faults.setdefault(node_id, [])
             stopped = {fault.directory_id for fault in own}

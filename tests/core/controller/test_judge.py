@@ -113,8 +113,8 @@ class Cluster:
             log_dirs=tuple(disk.id for disk in self.disks[node_id]),
         )
 
-    def elect(self):
-        self.judge = Judge(lag_ms_max=30_000)
+    def elect(self, *, demotes_slow=True):
+        self.judge = Judge(lag_ms_max=30_000, demotes_slow=demotes_slow)
 
     def set(self, *node_ids, **values):
         for node_id in node_ids:
@@ -298,6 +298,24 @@ def test_a_slow_broker_is_found_whatever_it_leads_and_returns_after_the_repair(a
     cluster.delay_ms[1] = 0
     cluster.set(1, flush_ms=QUICK_MS)
     cluster.run(10)
+    assert not cluster.faults
+
+
+def test_without_the_demotion_of_slow_brokers_a_distant_one_stays_until_its_disk_hangs():
+    cluster = Cluster()
+    cluster.elect(demotes_slow=False)
+    cluster.delay_ms[1] = 300
+    assert cluster.run(20) == UNCHANGED
+    cluster.set(1, flush_ms=HUNG_MS)
+    assert cluster.run(5) == WITHOUT_1
+
+
+def test_switching_off_the_demotion_of_slow_brokers_ends_their_faults():
+    cluster = Cluster()
+    cluster.delay_ms[1] = 300
+    assert cluster.run(7) == WITHOUT_1
+    cluster.elect(demotes_slow=False)
+    cluster.run(1)
     assert not cluster.faults
 
 
