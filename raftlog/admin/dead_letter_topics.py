@@ -25,6 +25,7 @@ class DeadLetterProblem(NamedTuple):
 
     reason: str
     command: str
+    is_missing: bool = False
 
 
 def dead_letter_problem(
@@ -57,7 +58,8 @@ def dead_letter_problem(
     except NotFound:
         if settings.get(AUTO_CREATE) == "true":
             return None
-        return problem("it does not exist", *topics("create", f"{ENABLE}=true"))
+        missing = problem("it does not exist", *topics("create", f"{ENABLE}=true"))
+        return missing._replace(is_missing=True)
     if configs.get(ENABLE) != "true":
         return problem(f"{ENABLE} is false", *topics("alter", f"{ENABLE}=true"))
     if "compact" in configs.get("cleanup.policy", ""):

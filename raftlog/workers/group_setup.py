@@ -1,12 +1,13 @@
 """Gives a worker's group the settings and the dead-letter topic that it lacks.
 
-A setting of the group itself is never changed. Without the rights for this, the worker does not
-start, because skipped jobs would not come back. What the cluster lacks is logged with its
-consequence. All steps can be repeated, also by several workers at once.
+A setting of the group itself is never changed. If a step fails that protects jobs, the worker does
+not start, because skipped jobs would not come back. All steps can be repeated, also by several
+workers at once.
 """
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -30,7 +31,14 @@ from raftlog.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.admin.topics import TopicAdmin
 from raftlog.client.brokers import is_retriable
 from raftlog.client.deadlines import until
-from raftlog.client.errors import ClientError, NotAuthorized, NotFound, Refused, Unreachable
+from raftlog.client.errors import (
+    ClientError,
+    NotAuthorized,
+    NotFound,
+    Refused,
+    Transient,
+    Unreachable,
+)
 from raftlog.client.rights_advice import how_to_allow
 from raftlog.client.session import Session
 from raftlog.client.wire import check
@@ -46,7 +54,7 @@ from raftlog.records.dead_letters.names import (
 )
 from raftlog.records.waiting_jobs import Unfinished, first_records, unfinished_in, wait_end_ms
 from raftlog.system.clocks import monotonic_s, wall_ms
-from raftlog.text.shell import shell_command
+from raftlog.text.shell import shell_command, with_options
 
 from . import logger
 from .delays import ATTEMPTS, FIRST_WAIT_MS, backoff_s, skips_waiting
@@ -229,9 +237,9 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         # The group's own settings. Each step adds those that it sets.
         own = {name: each.value for name, each in configs.items() if each.source == "group"}
         skips = "a new group skips the jobs from before its start"
-        own |= self._set(group, configs, {START: "earliest"}, skips)
+        own |= self._set(group, configs, {START: "earliest"}, skips, is_needed=True)
         aborted = "the jobs of aborted transactions run too"
-        own |= self._set(group, configs, {ISOLATION: "read_committed"}, aborted)
+        own |= self._set(group, configs, {ISOLATION: "read_committed"}, aborted, is_needed=True)
         own |= self._set(group, configs, {LIMIT: str(ATTEMPTS)}, "jobs are given up sooner")
         backoff = {f"{BACKOFF}mode": "exponential"}
         if not any(name.startswith(BACKOFF) for name in own):
@@ -242,17 +250,33 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         letter_topic = own.get(TOPIC_NAME, default_dead_letter_topic(group))
         if letter_topic and level >= SHARE_VERSION_MIN:
             self.prepare_letter_topic(letter_topic)
-            own |= self._set(group, configs, {TOPIC_NAME: letter_topic}, NO_LETTERS)
-            own |= self._set(group, configs, {LETTER_COPIES: "true"}, "letters have no value")
+            own |= self._set(group, configs, {TOPIC_NAME: letter_topic}, NO_LETTERS, is_needed=True)
+            empty = "dead letters lack the job's key and value"
+            own |= self._set(group, configs, {LETTER_COPIES: "true"}, empty, is_needed=True)
 
         self._await_settings(group, own)
-        with suppress(NotAuthorized):
-            if letter_topic and (
-                problem := dead_letter_problem(self._brokers, letter_topic, group=group)
-            ):
-                logger.warning("%s. So %s. Fix: %s", problem.reason, NO_LETTERS, problem.command)
+        if TOPIC_NAME not in configs:  # Such a Kafka has no dead letters, and no way to opt out.
+            logger.warning("this cluster does not have %s, so %s", TOPIC_NAME, NO_LETTERS)
+        elif letter_topic:
+            with suppress(NotAuthorized):
+                self._refuse_lost_letters(group, letter_topic)
         limit = own.get(LIMIT) or (configs[LIMIT].value if LIMIT in configs else None)
         return Queue(group, topics, retry_topics, float(limit or math.inf), f"{BACKOFF}mode" in own)
+
+    def _refuse_lost_letters(self, group: str, topic: str) -> None:
+        """A broker gives up a job even if it can't write its dead letter."""
+        if (problem := dead_letter_problem(self._brokers, topic, group=group)) is None:
+            return
+        if problem.is_missing:  # The topic was just created, and one broker does not know it yet.
+            raise Transient(problem.reason)
+        opt_out = shell_command(
+            "raftlog", "configs", "set", "group", names=[group, f"{TOPIC_NAME}="]
+        )
+        raise ClientError(
+            f"{problem.reason}. So a job that is given up would be lost. "
+            f"Run `{problem.command}`, and start the worker again: its jobs wait until then. "
+            f"To work without dead letters, run `{opt_out}` instead"
+        )
 
     def _share_level(self) -> int:
         levels = {feature.name: feature.level for feature in list_features(self._brokers)}
@@ -282,11 +306,21 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         return retries
 
     def _set(
-        self, group: str, configs: Mapping[str, Config], wanted: Mapping[str, str], otherwise: str
+        self,
+        group: str,
+        configs: Mapping[str, Config],
+        wanted: Mapping[str, str],
+        otherwise: str,
+        *,
+        is_needed: bool = False,
     ) -> Mapping[str, str]:
-        """Set those of `wanted` that the group has not set, and return them."""
+        """Set those of `wanted` that the group has not set, and return them.
+
+        `is_needed` means that the settings protect jobs, so that a refusal is raised.
+        """
         if unknown := [name for name in wanted if name not in configs]:
-            logger.warning("this cluster does not have %s, so %s", unknown[0], otherwise)
+            level = logging.WARNING if is_needed else logging.INFO
+            logger.log(level, "this cluster does not have %s, so %s", unknown[0], otherwise)
             return {}
         new = {name: value for name, value in wanted.items() if configs[name].source != "group"}
         if not new:
@@ -298,6 +332,12 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             if isinstance(error, NotAuthorized) or is_retriable(error, PASSING_CODES):
                 raise
             command = shell_command("raftlog", "configs", "set", "group", names=[group, *pairs])
+            if is_needed:
+                raise Refused(
+                    error.code,
+                    f"can't set up group {group}: {error}. Without that, {otherwise}. "
+                    f"Start the worker again after an administrator has run: {command}",
+                ) from None
             logger.warning("%s, because `%s` was refused: %s", otherwise, command, error)
             return {}
         logger.info("group %s: set %s", group, " ".join(pairs))
@@ -332,7 +372,13 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
         except Refused as error:
             if is_retriable(error, PASSING_CODES):
                 raise
-            logger.warning("can't create topic %s. Without it, %s: %s", topic, NO_LETTERS, error)
+            configs = with_options([topic], "--config", f"{ENABLE}=true")
+            create = shell_command("raftlog", "topics", "create", *map(str, configs))
+            raise Refused(
+                error.code,
+                f"can't create topic {topic}, so failed jobs could be lost: {error}. "
+                f"Start the worker again after an administrator has run: {create}",
+            ) from None
         except ClientError as error:
             # `Admin` leaves a lost response to its caller. This request is safe to repeat.
             if isinstance(error.__context__, Unreachable):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import shlex
 import subprocess
 import sys
 import threading
@@ -22,6 +24,7 @@ from raftlog.codes import ApiKey
 from raftlog.testing import Cluster
 from raftlog.workers import handlers, worker
 from tests.admin.test_access import SETTINGS as SECURE
+from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
 from tests.workers.workers import QUICK_RETRIES, SHORT_LOCKS, working
 
@@ -428,12 +431,60 @@ def test_a_missing_right_is_explained_and_skips_no_job(caplog: pytest.LogCapture
     assert offsets == [0, 1]
 
 
-def test_a_topic_that_takes_no_letters_is_named(
-    cluster: Cluster, servers: str, name: str, caplog: pytest.LogCaptureFixture
+def reject_all(servers: str, name: str) -> None:
+    def reject(job: Any) -> None:
+        raise Reject("no such customer")
+
+    raftlog.work(name, reject, group=name, until_empty=True, bootstrap_servers=servers)
+
+
+def follow(servers: str, command: str) -> None:
+    run_here(*shlex.split(command)[1:], "-b", servers)
+
+
+@pytest.mark.parametrize("opts_out", [False, True], ids=["fix", "opt out"])
+def test_no_job_runs_while_its_dead_letter_would_be_lost(
+    cluster: Cluster, servers: str, admin: Admin, name: str, opts_out: bool
 ) -> None:
     cluster.create_topic(f"dlq.{name}")
-    with working(servers, name, id):
-        eventually(lambda: f"topic dlq.{name} can't take dead letters" in caplog.text)
+    admin.produce(name, ["bad"])
+    with pytest.raises(ClientError, match="can't take dead letters") as refusal:
+        reject_all(servers, name)
+    fix, opt_out = re.findall("`(.*?)`", str(refusal.value))
+    follow(servers, opt_out if opts_out else fix)
+    reject_all(servers, name)
+    assert cluster.lag(name) == 0
+    if not opts_out:
+        (letter,) = cluster.records(f"dlq.{name}", count=1, timeout=WAIT_S)
+        assert letter.value == b"bad"
+
+
+@pytest.mark.parametrize("api", ["CreateTopics", "IncrementalAlterConfigs"])
+def test_no_job_runs_if_a_policy_refuses_what_protects_it(
+    cluster: Cluster, servers: str, admin: Admin, name: str, api: str
+) -> None:
+    admin.produce(name, ["bad"])
+    with (
+        cluster.fail(api, error="POLICY_VIOLATION"),
+        pytest.raises(ClientError, match="Start the worker again") as refusal,
+    ):
+        reject_all(servers, name)
+    follow(servers, str(refusal.value).partition("has run: ")[2])
+    reject_all(servers, name)
+    (letter,) = cluster.records(f"dlq.{name}", count=1, timeout=WAIT_S)
+    assert letter.value == b"bad"
+
+
+def test_an_ordered_worker_starts_without_its_dead_letter_topic(
+    cluster: Cluster, servers: str, admin: Admin, name: str
+) -> None:
+    admin.produce(name, ["good"])
+    jobs: list[Any] = []
+    with (
+        cluster.fail("CreateTopics", error="POLICY_VIOLATION"),
+        working(servers, name, jobs.append, ordered=True),
+    ):
+        eventually(lambda: jobs)
 
 
 @pytest.mark.parametrize(

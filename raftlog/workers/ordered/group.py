@@ -12,12 +12,14 @@ from raftlog.admin.queries.configs import TOPIC, Resource, config_values
 from raftlog.admin.queries.groups import commits_of
 from raftlog.admin.queries.records import PartitionClient
 from raftlog.admin.queries.shares import ShareOffset
-from raftlog.client.errors import ClientError, NotAuthorized, Unreachable
+from raftlog.client.brokers import is_retriable
+from raftlog.client.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.codes import ApiKey
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.skips import Skip, requested_skips
 from raftlog.protocol.batches import Compression, Record
 from raftlog.protocol.letter_headers import letter_headers
+from raftlog.records.batch_fetcher.leaders import PASSING_CODES
 from raftlog.records.dead_letters.names import default_dead_letter_topic
 from raftlog.records.text.record_types import Consumed
 from raftlog.system.clocks import wall_ns
@@ -47,7 +49,9 @@ class OrderedGroup(GroupSetup):
         try:
             if topic := self._letter_topic(group):
                 self.prepare_letter_topic(topic)
-        except NotAuthorized as error:
+        except Refused as error:
+            if is_retriable(error, PASSING_CODES):
+                raise
             # A consumer's rights are enough to start: no record is skipped without a letter.
             logger.warning("a rejected record will hold up its partition: %s. %s", error, RIGHTS)
         # This outlasts the group, and tells a retry of dead letters not to create a share group.
@@ -102,7 +106,7 @@ class OrderedGroup(GroupSetup):
         """Return no name if the group has opted out of dead letters, or the cluster has none."""
         configs = self.describe_configs("group", group)
         default = default_dead_letter_topic(group)
-        self._set(group, configs, {TOPIC_NAME: default}, NO_LETTERS)
+        self._set(group, configs, {TOPIC_NAME: default}, NO_LETTERS, is_needed=True)
         if (config := configs.get(TOPIC_NAME)) is None:
             return None
         return config.value if config.source == "group" else default
