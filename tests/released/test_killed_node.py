@@ -172,7 +172,7 @@ def test_the_ordered_queue_continues(cluster: Running) -> None:
         return [(job.offset, job.attempt) for job in jobs]
 
     assert attempts(3) == [(9, 5), (10, 1), (11, 1)]
-    cluster.run("groups", "retry-dead-letters", "devices")
+    cluster.run("groups", "retry-dead-letters", "devices", "--yes")
     assert len(cluster.values("retry.devices.events")) == 3  # One retry is from before.
     assert sorted(attempts(2)) == [(4, 1), (7, 1)]
     assert LETTERS not in reported(cluster)

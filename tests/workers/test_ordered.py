@@ -301,7 +301,7 @@ def test_a_rejected_record_is_a_letter_that_can_be_retried(
     service.drain(runs.append, value_type=int)  # It is rejected again.
     with service.running(runs.append):
         eventually(lambda: service.admin.describe_group(name).members)
-        run_here("groups", "retry-dead-letters", name, "-b", service.servers)
+        run_here("groups", "retry-dead-letters", name, "--yes", "-b", service.servers)
         (again,) = eventually(lambda: runs[2:])
     assert (again.topic, again.offset, again.headers) == (name, 1, (("trace", b"7"),))
     assert not service.findings()
@@ -567,7 +567,9 @@ def test_more_partitions_say_first_what_they_would_overtake(service: Service) ->
     assert not partition_warnings(service.admin._brokers, [name], 1)
     with pytest.warns(RuntimeWarning, match="2 records left.*stop the producers"):
         service.admin.add_partitions(name, total=2, validate_only=True)
-    assert service.run(f"raftlog topics add-partitions {name} --to 2")[1].count("overtake") == 1
+    add = f"raftlog topics add-partitions {name} --to 2"
+    assert "--yes" in service.run(add, status=2)[1]
+    assert service.run(f"{add} --yes")[1].count("overtake") == 1
     service.drain(service.note)
     assert not service.run(f"raftlog topics add-partitions {name} --to 3")[1]
 
@@ -581,9 +583,10 @@ def test_a_retry_first_gives_the_steps_that_keep_the_order(
     with pytest.warns(RuntimeWarning, match="2 later offsets"):
         service.admin.retry_dead_letters(service.name)
     service.drain(service.note, value_type=int)  # The new letter comes from the retry topic.
+    retry = f"raftlog groups retry-dead-letters {service.name}"
+    assert "--yes" in service.run(retry, status=2)[1]
     with monkeypatch.context() as terminal:
         terminal.setattr("raftlog_cli.terminal.output.is_at_terminal", lambda: True)
-        retry = f"raftlog groups retry-dead-letters {service.name}"
         _, said = service.run(retry, stdin="n\n", status=1)
     for step in re.findall(r"^raftlog groups .*", said, re.MULTILINE):
         service.run(f"{step} --yes" if "dismiss-dead-letters" in step else step)
@@ -789,7 +792,7 @@ def test_a_wait_beyond_the_retention_is_refused_and_its_advice_keeps_the_job(
     assert "retention.ms=3600000" in reason
 
     allow, retry = re.findall("`(.*?)`", reason)
-    service.run(retry)
+    service.run(f"{retry} --yes")  # The records behind it have overtaken it.
     service.run(allow)
     admin.produce(service.name, [Record("a", not_before=due_ms), "c"])
     service.drain(handle)

@@ -37,7 +37,7 @@ def retry(
     Each dead letter is retried once, even if you interrupt or repeat this command.
 
     Ordered workers get them out of order. The command says so first, with the steps that keep the
-    order, and asks on a terminal.
+    order, and asks. Without a terminal, it then needs --yes.
     """
     # These imports load the protocol, which is slow.
     from raftlog.records.dead_letters.letters import open_letters

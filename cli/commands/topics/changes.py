@@ -115,8 +115,8 @@ def add_partitions(
 
     Existing records stay where they are, but new records with the same key may go to another
     partition. If they could overtake records that ordered workers have yet to handle, the command
-    says so first, and asks on a terminal. It also warns if a topic is compacted, or if jobs read
-    it by key.
+    says so first, and asks. Without a terminal, it then needs --yes. It also warns if a topic is
+    compacted, or if jobs read it by key.
     """
     assignment = parse_assignment(replica_assignment)
     failed: dict[str, ClientError] = {}
