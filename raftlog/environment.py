@@ -432,9 +432,10 @@ class ObjectStore(Protocol):
     async def put(self, key: str, content: Buffer) -> None:
         """Write a small object. An existing one is replaced."""
 
-    async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
+    async def put_parts(self, key: str, parts: Callable[[], AsyncIterable[Buffer]]) -> None:
         """Write a large object with bounded memory.
 
+        Each call of `parts` must yield the content from its start, because a store may begin again.
         If `parts` raises an error, so does this, and no object appears.
 
         The store may keep a part until it is written, so its buffer must not be used again.

@@ -159,7 +159,7 @@ async def upload(
         name = each.later.name
         prefix = f"{BACKUPS}{topic_folder(name.topic, name.topic_id)}{FOLDER}/"
         description = f"{each.directory_name}/{set_aside_logs.DESCRIPTION}"
-        await store.put_parts(f"{prefix}{each.directory_name}/{_segment_name(each)}", parts())
+        await store.put_parts(f"{prefix}{each.directory_name}/{_segment_name(each)}", parts)
         await store.put(prefix + description, files.read(str(folder / description)))
 
     await for_each(

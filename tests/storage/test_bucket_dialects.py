@@ -64,6 +64,8 @@ class Handler(BaseHTTPRequestHandler):
                 if query == "delete"
                 else (200, "<Result><UploadId>1</UploadId><ETag>1</ETag></Result>")
             )
+        if self.command == "DELETE" and "uploadId" in query:
+            return 200, ""
         if self.command == "PUT":
             if "If-None-Match" in self.headers and key in objects:
                 return 412, "PreconditionFailed"
@@ -198,7 +200,7 @@ def test_checksums_are_sent_once_the_server_needs_them(
         (400, code) if method == "PUT" and "x-amz-checksum-sha256" not in headers else None
     )
     assert asyncio.run(store.create("a", b"1"))
-    asyncio.run(store.put_parts("b", parts()))
+    asyncio.run(store.put_parts("b", parts))
     assert sum(bool(server.refuses(*request)) for request in server.requests) == 1
 
 
@@ -281,7 +283,7 @@ def test_each_request_is_repeated_if_it_got_no_response(
         assert [stored.key async for stored in store.list("")] == ["a", "b"]
         await store.delete(["a"])
         assert server.objects == {"shop/b": b"3"}
-        await store.put_parts("c", parts())
+        await store.put_parts("c", parts)
 
     server.has_bulk_deletion = has_bulk_deletion
     server.refuses = lambda *_: (ending, "") if len(server.requests) % 2 else None
@@ -355,7 +357,7 @@ def test_a_write_is_repeated_if_the_server_asks_for_that(
         assert await store.create("a", b"1")
         assert not await store.create("a", b"1")
         await store.put("b", b"3")
-        await store.put_parts("c", parts())
+        await store.put_parts("c", parts)
         await store.delete(["b"])
 
     answers = itertools.cycle([answer, None])
@@ -373,6 +375,26 @@ def test_a_lasting_timeout_or_conflict_is_an_error_with_its_own_cause(
     server.refuses = lambda method, _: answer if method == "PUT" else None
     with pytest.raises(StoreError, match=f"{answer[1]}; (the|another) request"):
         asyncio.run(store.create("a", b"1"))
+
+
+@pytest.mark.parametrize("answer", [TIMEOUT, CONFLICT], ids=lambda answer: answer[1])
+@pytest.mark.parametrize("refused", [("POST", 1), ("PUT", 1), ("PUT", 2), ("POST", 2)], ids=str)
+def test_a_multipart_upload_begins_again_if_the_server_asks_for_that(
+    server: Any, store: ObjectStore, answer: tuple[int, str], refused: tuple[str, int]
+) -> None:
+    async def parts() -> AsyncIterator[bytes]:
+        for _ in range(6):
+            yield bytes(2**20)
+
+    counts = {"POST": itertools.count(1), "PUT": itertools.count(1), "DELETE": itertools.count(1)}
+    server.refuses = lambda method, _: answer if (method, next(counts[method])) == refused else None
+    asyncio.run(store.put_parts("a", parts))
+
+    # The last upload has all parts, between the requests that begin and complete it.
+    *_, (begin, _), (_, first), (_, second), (end, _) = server.requests
+    sizes = re.findall("^content-length: ([0-9]+)", first + second, re.MULTILINE)
+    assert (begin, end, sum(map(int, sizes))) == ("POST", "POST", 6 * 2**20)
+    assert len(server.requests) > 4
 
 
 def test_a_creation_that_loses_a_conflict_does_not_count(server: Any, store: ObjectStore) -> None:

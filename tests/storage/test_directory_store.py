@@ -76,7 +76,7 @@ def test_drafts_of_failures_and_of_old_crashes_are_removed(tmp_path: Path) -> No
     for name in ("old", "old.own"):
         os.utime(tmp_path / DRAFTS / name, (0, 0))
     with pytest.raises(KeyError):
-        using(tmp_path, lambda store: store.put_parts("a", failing()))
+        using(tmp_path, lambda store: store.put_parts("a", failing))
     eventually(lambda: names(tmp_path) == [DRAFTS, f"{DRAFTS}/in-use"])
 
 

@@ -316,7 +316,7 @@ def test_an_upload_takes_few_parts_ahead_and_is_aborted_if_one_is_refused() -> N
         server.refusal = 403
         asyncio.run(
             open_url("s3://bucket", KEYS | {"archive.s3.endpoint": server.url}).put_parts(
-                "a", parts()
+                "a", parts
             )
         )
     assert len(list(blocks)) >= 100 - 12

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from typing import Final, NamedTuple
 
 from raftlog.broker.archive.claim import ArchiveMissing, Claim, Refused
@@ -199,7 +199,11 @@ class Archive:
             logger.info("%s works again", work)
 
     async def put_segment(
-        self, key: str, name: ArchiveName, found: UploadRange, content: AsyncIterable[Buffer]
+        self,
+        key: str,
+        name: ArchiveName,
+        found: UploadRange,
+        content: Callable[[], AsyncIterable[Buffer]],
     ) -> None:
         """Write the three objects of a segment, and check that the store has them.
 
@@ -216,7 +220,7 @@ class Archive:
         )
         self.copies.count += 1
         try:
-            await self.store.put_parts(key + LOG, self._paced(content))
+            await self.store.put_parts(key + LOG, lambda: self._paced(content()))
             await self.store.put(key + INDEXES, indexes)
             # A restore uses each segment that has a manifest, so check the other objects first.
             if (await self.claim.confirm()).generation != generation:

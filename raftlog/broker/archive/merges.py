@@ -207,7 +207,7 @@ class Merges:
         added = records.added(name, segment, broker_id=node_id, has_aborted=has_aborted)
         catalog = await archive.topic.append(name, [added])
         try:
-            await archive.put_segment(key, name, found, _in_blocks(chunks))
+            await archive.put_segment(key, name, found, lambda: _in_blocks(chunks))
             now_ms = archive.clock.wall_ms()
             finished = records.updated(
                 name, segment, SegmentState.COPY_FINISHED, broker_id=node_id, now_ms=now_ms

@@ -565,7 +565,7 @@ class PartitionBackup:
                 backup_key(progress.name, stamp),
                 progress.name,
                 found,
-                content_of(log, found, is_valid=is_valid, pause=self._archive.pace.pause),
+                lambda: content_of(log, found, is_valid=is_valid, pause=self._archive.pace.pause),
             )
             segment = found.segment
             draft.pieces.append(

@@ -21,6 +21,7 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from raftlog.broker.archive.archive import Archive
@@ -166,7 +167,7 @@ class Uploads:
         tiered_state.pending = found
         tiered_state.pending_for = leading
         await self.before_upload()
-        content = content_of(log, found, is_valid=is_valid, pause=archive.pace.pause)
+        content = partial(content_of, log, found, is_valid=is_valid, pause=archive.pace.pause)
         catalog = await self._write_segment(tiered_state, found, content)
 
         end_before = tiered_state.copied_end
@@ -174,7 +175,10 @@ class Uploads:
         return tiered_state.copied_end > end_before
 
     async def _write_segment(
-        self, tiered_state: TieredReplicaState, found: UploadRange, content: AsyncIterable[Buffer]
+        self,
+        tiered_state: TieredReplicaState,
+        found: UploadRange,
+        content: Callable[[], AsyncIterable[Buffer]],
     ) -> Catalog:
         """Commit COPY_STARTED, write the objects, and commit COPY_FINISHED. Return the catalog."""
         archive = self._archive

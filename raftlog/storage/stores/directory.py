@@ -122,8 +122,8 @@ class DirectoryStore:
     async def put(self, key: str, content: Buffer) -> None:
         await self._write(key, _one(content), replaces=True)
 
-    async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
-        await self._write(key, parts, replaces=True)
+    async def put_parts(self, key: str, parts: Callable[[], AsyncIterable[Buffer]]) -> None:
+        await self._write(key, parts(), replaces=True)
 
     async def create(self, key: str, content: Buffer) -> bool:
         return await self._write(key, _one(content), replaces=False)

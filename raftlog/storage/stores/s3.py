@@ -250,7 +250,11 @@ class S3Store:
             await put_by(self._checksum_writers)
             self._writers = self._checksum_writers
 
-    async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
+    async def put_parts(self, key: str, parts: Callable[[], AsyncIterable[Buffer]]) -> None:
+        # obstore can't send a single part again, so the whole upload is repeated.
+        await _repeated(lambda: self._put_parts_once(key, parts()))
+
+    async def _put_parts_once(self, key: str, parts: AsyncIterable[Buffer]) -> None:
         rest = aiter(parts)
         first = []
         size_bytes = 0
@@ -259,7 +263,7 @@ class S3Store:
             size_bytes += len(part)
             if size_bytes > PART_BYTES:
                 return await self._put_multipart(key, _chained(first, rest))
-        await _repeated(partial(self._put_whole, key, first))
+        await self._put_whole(key, first)
 
     async def _put_multipart(self, key: str, parts: AsyncIterator[Buffer]) -> None:
         """Write a large object with a multipart upload.

@@ -143,8 +143,8 @@ class StoreClient:
 
         await self._request("put", key, write)
 
-    async def put_parts(self, key: str, parts: AsyncIterable[Buffer]) -> None:
-        await self.put(key, b"".join([bytes(part) async for part in parts]))
+    async def put_parts(self, key: str, parts: Callable[[], AsyncIterable[Buffer]]) -> None:
+        await self.put(key, b"".join([bytes(part) async for part in parts()]))
 
     async def create(self, key: str, content: Buffer) -> bool:
         sent = bytes(content)

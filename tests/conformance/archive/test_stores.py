@@ -187,7 +187,7 @@ async def test_one_of_several_creators_wins(store: ObjectStore) -> None:
 @pytest.mark.parametrize("count", [0, 2, 11], ids=["no-blocks", "2-blocks", "11-blocks"])
 @on_a_loop
 async def test_an_object_in_parts(store: ObjectStore, count: int) -> None:
-    await store.put_parts("large", blocks(count))
+    await store.put_parts("large", lambda: blocks(count))
     assert bytes(await store.get("large")) == b"".join([block async for block in blocks(count)])
 
 
@@ -198,14 +198,14 @@ async def test_a_failed_or_cancelled_write_leaves_the_old_object(
 ) -> None:
     await store.put("large", b"old")
     with pytest.raises(FileNotFoundError, match="the segment is gone"):
-        await store.put_parts("large", blocks(count, fail))
+        await store.put_parts("large", lambda: blocks(count, fail))
     is_stuck = asyncio.Barrier(2)
 
     async def hang() -> None:
         await is_stuck.wait()
         await asyncio.Event().wait()
 
-    writing = asyncio.create_task(store.put_parts("large", blocks(count, hang)))
+    writing = asyncio.create_task(store.put_parts("large", lambda: blocks(count, hang)))
     await is_stuck.wait()
     assert await keys(store) == ["large"]
     writing.cancel()
@@ -235,7 +235,7 @@ def errors_of_all_requests(store: ObjectStore) -> list[str]:
         writes = (
             store.put("a", b"x"),
             store.create("a", b"x"),
-            store.put_parts("a", blocks(7)),
+            store.put_parts("a", lambda: blocks(7)),
             store.delete(["a", "b"]),
         )
         results = await asyncio.gather(
@@ -291,9 +291,11 @@ def test_the_server_drops_an_upload_that_is_given_up(server: S3Server) -> None:
             await fail()
 
         with pytest.raises(FileNotFoundError):
-            await store.put_parts("failed", blocks(7, count_and_fail))
+            await store.put_parts("failed", lambda: blocks(7, count_and_fail))
         await until(lambda: server.unfinished_uploads() == before)
-        writing = asyncio.create_task(store.put_parts("cancelled", blocks(7, asyncio.Event().wait)))
+        writing = asyncio.create_task(
+            store.put_parts("cancelled", lambda: blocks(7, asyncio.Event().wait))
+        )
         await until(lambda: server.unfinished_uploads() > before)
         writing.cancel()
         await until(lambda: server.unfinished_uploads() == before)
