@@ -24,7 +24,15 @@ from raftlog.ids import Offset, TopicName, TopicPartition
 from raftlog.jobs.runtime.consent import Incident, event_of
 from raftlog.jobs.runtime.work import Obstacle, PossibleLoss
 from raftlog.pipeline.positions import Loss, Tail
-from raftlog.records.batch_fetcher.fetcher import End, Fetched, Fetcher, Gap, Lost, Unreadable
+from raftlog.records.batch_fetcher.fetcher import (
+    End,
+    Fetched,
+    Fetcher,
+    Gap,
+    Lost,
+    SessionEnded,
+    Unreadable,
+)
 from raftlog.records.batch_fetcher.request_size import BYTES_MAX, RequestSize
 from raftlog.records.batch_fetcher.unpacking import Batches
 from raftlog.records.librdkafka_producer.expiry import JOB_INTERVAL_S, ExpiryWatch
@@ -160,6 +168,10 @@ class Copier:
 
     def _fail(self, key: TopicPartition, error: ClientError, where: str = "source") -> None:
         if (partition := self._drop(key)) is None:
+            return
+        if isinstance(error, SessionEnded):
+            # The surveyor starts it again without a backoff, and its last record is compared.
+            partition.is_copied = False
             return
         if isinstance(error, Stop):
             if error.reason is Reason.DIVERGED:

@@ -44,6 +44,13 @@ SESSION_CODES: Final = frozenset(
 )
 
 
+class SessionEnded(ClientError):
+    """The leader lacks the fetch session, as after each new connection. That is no failure.
+
+    But a restart of the leader looks the same, so the caller should compare its log again.
+    """
+
+
 class End(NamedTuple):
     """The partition has no records from this offset on, at the moment."""
 
@@ -369,7 +376,7 @@ class Fetcher:
         if isinstance(answer, Unreachable):
             self._give_back(wanted, answer)
         elif code == Code.FETCH_SESSION_ID_NOT_FOUND:
-            self._give_back(wanted, Unreachable("its leader may have restarted"))
+            self._give_back(wanted, SessionEnded("its fetch session has ended"))
         if code in SESSION_CODES:
             session.restart()
         elif not self._leaders.accept(request, error_of(code) or answer):

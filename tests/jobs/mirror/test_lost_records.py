@@ -12,9 +12,12 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from raftlog.client.errors import ClientError
+from raftlog.client.wire import WireClient
 from raftlog.jobs.mirror import mirror as mirror_module
 from raftlog.jobs.mirror import positions, promotion
+from raftlog.jobs.mirror.copier import Copier
 from raftlog.jobs.mirror.same_offsets import SameOffsets
+from raftlog.jobs.mirror.topics import MirroredPartition
 from raftlog.jobs.mirror.transactions import TopicWriter
 from raftlog.testing import Cluster
 from tests.in_process import run_here
@@ -73,6 +76,41 @@ def unreadable(cluster: Cluster) -> Iterator[None]:
 def losses_of(mirror: Running, count: int) -> list[str]:
     eventually(lambda: len(mirror.report.losses) == count, "the topics to stop")
     return list(mirror.report.losses)
+
+
+def test_a_lost_session_is_no_failure_but_the_last_record_is_compared(
+    pair, topic, node, monkeypatch
+) -> None:
+    pair = Pair(node.bootstrap_servers, pair.target)
+    node.create_topic(topic)
+    send(pair.source, topic, 2)
+    failures = []
+    monkeypatch.setattr(MirroredPartition, "fail", lambda *given: failures.append(given))
+    compared = []
+    confirm = Copier._confirm
+
+    def note_comparison(copier, partition, records, *, end_offset) -> None:
+        compared.extend(each.offset for each in records)
+        confirm(copier, partition, records, end_offset=end_offset)
+
+    monkeypatch.setattr(Copier, "_confirm", note_comparison)
+    with pair.running(topic):
+        pair.wait_for(topic)
+        # The next request opens a new connection, as after the broker has closed an idle one.
+        answers = iter([False])
+        is_usable = WireClient.is_usable
+
+        def is_usable_unless_idle(client: WireClient) -> bool:
+            is_fetching = threading.current_thread().name == "raftlog-fetch"
+            is_source = f":{client.server[1]}" in pair.source
+            return is_usable(client) and (not (is_fetching and is_source) or next(answers, True))
+
+        monkeypatch.setattr(WireClient, "is_usable", is_usable_unless_idle)
+        eventually(lambda: 1 in compared, "the comparison")
+        send(pair.source, topic, 2)
+        pair.wait_for(topic)
+    pair.assert_same(topic)
+    assert not failures
 
 
 @pytest.mark.parametrize("is_running", [False, True], ids=["down", "running"])
