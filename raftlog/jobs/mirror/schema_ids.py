@@ -1,8 +1,8 @@
 """Keeps a mirror without `--schemas` from copying records that the target would misread.
 
 A record passes if its schema id means the same schema in both registries. An id that the target
-lacks does not pass, because the target may give it to another schema later. Records are unpacked
-only if the registries differ.
+lacks does not pass, even if it has no registry yet, because it may give the id to another schema
+later. Records are unpacked only if the registries differ.
 """
 
 from __future__ import annotations
@@ -123,11 +123,15 @@ class _Side:
 
         Each refusal counts as a denial there, so the right is asked for only once. A target is
         not even asked until it lists the topic, because most mirrors have no use for that right.
+        Neither is an old source that would create the topic.
         """
         if not isinstance(self.registry, TopicRegistry):
             return True
         is_unknown = self._is_readable is None or (self._is_readable and self._has_failed)
-        if is_unknown and (self._name == "source" or self.registry.is_listed()):
+        if is_unknown and (
+            (self._name == "source" and not self.registry.is_created_by_name())
+            or self.registry.is_listed()
+        ):
             self._is_readable = self.registry.may_read()
         return bool(self._is_readable)
 
@@ -167,8 +171,7 @@ class SchemaIdCheck:
         if time.monotonic() > self._target_read_s + TARGET_S:
             self._read(self._target)
             self._target_read_s = time.monotonic()
-        if self._target.exists:
-            self._read(self._source)
+        self._read(self._source)
 
     def _read(self, side: _Side) -> None:
         if side.refresh():
@@ -202,8 +205,6 @@ class SchemaIdCheck:
 
     def _doubtful_records(self, chunk: Chunk) -> Iterator[Consumed]:
         topic = chunk.key.topic
-        if not self._target.exists:
-            return
         if topic not in self._doubts:
             prefixes = [re.escape(prefix_of(each)) for each in self._doubtful_ids(topic)]
             self._doubts[topic] = re.compile(b"|".join(prefixes)) if prefixes else None
@@ -258,6 +259,13 @@ class SchemaIdCheck:
                 and self._options.target_name(SCHEMAS_TOPIC) == SCHEMAS_TOPIC
             ):
                 return None  # This mirror copies the registry's own topic.
+            if not self._target.exists:
+                return (
+                    f"{start} a registry on the target may give to another schema: the target has "
+                    f"none, or the user may not read its {SCHEMAS_TOPIC}. Add --schemas, and the "
+                    "mirror continues at this record. If both clusters share a registry, name it "
+                    "with --from-registry and --to-registry"
+                )
             return (
                 f"{start} the target's registry lacks, and may give to another schema. "
                 "Add --schemas, and the mirror continues at this record"

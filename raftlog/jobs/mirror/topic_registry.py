@@ -13,7 +13,7 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.client.session import Session
 from raftlog.client.wire import check
-from raftlog.codes import Code
+from raftlog.codes import ApiKey, Code
 from raftlog.errors import RaftlogError
 from raftlog.ids import SCHEMAS_TOPIC, Offset, TopicId, TopicPartition
 from raftlog.protocol.acls import Operation
@@ -47,6 +47,10 @@ class TopicRegistry:
         """True if the user sees the topic. Unlike a request by name, this counts as no denial."""
         topics = self._brokers.retry(self._brokers.metadata).topics
         return any(each.name == SCHEMAS_TOPIC for each in topics)
+
+    def is_created_by_name(self) -> bool:
+        """True for Kafka before 0.11, which creates a topic if a request names it."""
+        return not self._brokers.retry(lambda: self._brokers.client().supports(ApiKey.METADATA, 4))
 
     def may_read(self) -> bool:
         return not lacking_rights(self._brokers, [SCHEMAS_TOPIC], [Operation.READ])

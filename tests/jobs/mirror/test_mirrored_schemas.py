@@ -305,15 +305,11 @@ def test_a_mirror_without_schemas_stops_before_a_record_that_would_be_misread(
     source: Side, target: Side
 ) -> None:
     pair = Pair(source.servers, target.servers)
-    for topic in ("values", "keys", "headers", "binary", "alone"):
+    for topic in ("values", "keys", "headers", "binary"):
         create(source.servers, topic)
     source.register("values-value", avro("Payment", "a"))
     source.register("keys-key", avro("Payment", "a"))
     framed = b"\0\0\0\0\1\0"
-    send(source, "alone", framed)
-    pair.copy("alone")  # The target has no registry.
-    pair.assert_same("alone")
-
     target.register("people-value", avro("Person", "n", kind="long"))
     send(source, "values", b"plain")
     send(source, "values", framed)
@@ -334,6 +330,37 @@ def test_a_mirror_without_schemas_stops_before_a_record_that_would_be_misread(
     send(source, "values", framed)
     pair.copy("values", "--prefix", "site1.")
     assert len(read(target.servers, "site1.values")) == 3
+
+
+def test_a_target_without_a_registry_gets_no_record_whose_id_the_source_knows(
+    source: Side, target: Side
+) -> None:
+    pair = Pair(source.servers, target.servers)
+    for topic in ("binary", "orders"):
+        create(source.servers, topic)
+    send(source, "binary", b"\0\0\0\0\1\0")
+    pair.copy("binary")  # No cluster has a registry.
+    assert "_schemas" not in source.topics()
+
+    source.produce("orders", avro("Order", "a"), {"a": "1"})
+    send(source, "binary", (2**24 + 0x7F7F7F).to_bytes(8), key=bytes(8))
+    send(source, "binary", b"\0\0\0\0\2\0")
+    pair.copy("binary")
+    pair.assert_same("binary")
+
+    error = " ".join(pair.copy("orders", status=1).split())
+    assert "Add --schemas" in error
+    assert "--from-registry and --to-registry" in error
+    assert not read(target.servers, "orders")
+
+    url = source.cluster.schema_registry_url
+    pair.copy("orders", "--prefix", "shared.", "--from-registry", url, "--to-registry", url)
+    assert read(target.servers, "shared.orders") == read(source.servers, "orders")
+    assert "_schemas" not in target.topics()
+
+    pair.copy("orders", "--schemas")
+    target.register("people-value", avro("Person", "n", kind="long"))
+    assert target.values("orders") == [{"a": "1"}]
 
 
 def test_a_missing_id_holds_back_only_its_partition_until_it_is_copied(
