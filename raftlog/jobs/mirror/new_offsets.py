@@ -210,6 +210,8 @@ class NewOffsets:
             writer.inherited = self._moved_copy(topic, target, moves)
         if writer.inherited is not None:
             return
+        if claim is None and self._options.into is not None:
+            self._configs.require_keeping(name, topic, values)
         if claim is None and self._options.into is None and self._has_records(target):
             # Another mirror may have begun just now. It claims a topic before it writes.
             self._stored.read_all(self._brokers)

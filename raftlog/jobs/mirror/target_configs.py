@@ -25,6 +25,8 @@ from raftlog.config.successors import RETENTION_LIMITS
 from raftlog.config.topic import keeps_every_key
 from raftlog.ids import MIRROR_RETENTION_CONFIG, TopicName
 from raftlog.jobs.runtime.logged import LogOnly
+from raftlog.jobs.runtime.work import Obstacle
+from raftlog.pipeline.positions import Retention
 from raftlog.records.captured.erasure import is_ready_for_compaction
 from raftlog.records.identity import Origin
 
@@ -32,6 +34,7 @@ from .source import TUNING_CONFIGS, Config, SourceTopic, values_of
 from .target_topics import set_configs
 
 POLICY: Final = "cleanup.policy"
+TIME_LIMIT: Final = "retention.ms"
 UNLIMITED: Final = dict.fromkeys(RETENTION_LIMITS, "-1")
 # A higher value keeps more records, and a negative one keeps all.
 KEEPING_CONFIGS: Final = (*RETENTION_LIMITS, "delete.retention.ms", "min.compaction.lag.ms")
@@ -60,7 +63,31 @@ class TargetConfigs:
         self._followed.pop(name, None)
         self._own.discard(name)
         self._chosen = {each for each in self._chosen if each[0] != name}
+        return self._for_new_topic(source)
+
+    def _for_new_topic(self, source: Mapping[str, str]) -> dict[str, str]:
         return {**source, **(UNLIMITED if self._names_limit else {}), **self._overrides_for(source)}
+
+    def require_keeping(
+        self, name: TopicName, topic: SourceTopic, values: Mapping[str, str]
+    ) -> None:
+        """Raise Obstacle if a shared topic deletes what the source's own copy would keep."""
+        wanted = self._for_new_topic(topic.configs)
+        needed, kept = Retention.of(wanted), Retention.of(values)
+        changes = []
+        if kept.deletes_ms is not None and needed.deletes_ms is None:
+            changes.append(f"{POLICY}=delete")
+        is_deleting = "delete" in values.get(POLICY, "") or bool(changes)
+        needed_ms = "-1" if needed.records_ms is None else str(needed.records_ms)
+        if is_deleting and _amount(values.get(TIME_LIMIT, "-1")) < _amount(needed_ms):
+            changes.append(f"{TIME_LIMIT}={needed_ms}")
+        if changes:
+            present = (f"--topic-config {key}={values[key]}" for key in (POLICY, TIME_LIMIT))
+            raise Obstacle(
+                f"{name} would delete records that {topic.name} keeps. On the target, run `raftlog "
+                f"topics alter {name} --config {' --config '.join(changes)}`. If that loss is "
+                f"intended, add `{' '.join(present)}` to the mirror"
+            )
 
     def _overrides_for(self, source: Mapping[str, str]) -> Mapping[str, str]:
         """A retention for all topics must not delete the current rows of a captured table."""

@@ -146,6 +146,24 @@ def test_a_copied_limit_does_not_delete_silently(pair: Pair, topic, monkeypatch,
     assert offsets(pair.target, topic).start > offsets(pair.source, topic).start
 
 
+@pytest.mark.parametrize("config", [{"retention.ms": DAY}, {"cleanup.policy": "compact"}], ids=str)
+def test_a_shared_topic_takes_no_source_that_keeps_more(pair: Pair, topic: str, config) -> None:
+    create(pair.source, topic, **config)
+    send(pair.source, topic, 1)
+    pair.copy(topic, "--into", topic)
+    for name in (f"{topic}.lossy", f"{topic}.whole"):
+        create(pair.source, name, **{"retention.ms": -1})
+        send(pair.source, name, 1)
+    error = " ".join(pair.copy(f"{topic}.lossy", "--into", topic, status=1).split())
+    assert "would delete records" in error
+    _, command, _, options, _ = error.split("`")
+
+    assert "copied 1 record" in pair.copy(f"{topic}.lossy", "--into", topic, *options.split())
+    pair.copy(f"{topic}.lossy", "--into", topic)  # A source that has begun continues.
+    run_here(*command.split()[1:], "-b", pair.target)
+    assert "copied 1 record" in pair.copy(f"{topic}.whole", "--into", topic)
+
+
 def test_a_shared_topic_does_not_get_the_size_of_one_site(pair: Pair, topic: str) -> None:
     create(pair.source, topic, **{"retention.ms": DAY, "retention.bytes": MEGABYTE})
     assert f"with retention.ms={DAY}, retention.bytes=-1" in pair.copy(topic, "--into", topic)
