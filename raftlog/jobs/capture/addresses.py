@@ -13,12 +13,15 @@ from typing import Final
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import Conninfo
 
+from raftlog.client.errors import InvalidArgument
+
 from .connections import address_of, parse_url
 
 CHOICES: Final = ("target_session_attrs", "load_balance_hosts")
 PATHS: Final = ("sslrootcert", "sslcrl", "sslcrldir")
 GRADED: Final = ("sslmode", "gssencmode", "channel_binding")
 GRADES: Final = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
+STRICTEST: Final = {"sslmode": "verify-full", "channel_binding": "require"}
 # What chooses or verifies the server. The client's own password, certificate and key are left out,
 # and so is all that writes a file or changes the session.
 SAFEGUARDS: Final = (
@@ -57,15 +60,32 @@ def url_of_stored(address: str, *, safeguards: str = "") -> str:
     """Return the parts of a stored address that are safe to connect with."""
     own = _from_environment()
     stored = parse_url(address) | parse_url(safeguards)
-    # The checks in the file of a service must keep its password from going to another host.
-    redirects_service = "service" in stored and ("host" in stored or "hostaddr" in stored)
-    allowed = CHOICES if redirects_service else SAFEGUARDS
+    if "service" in stored and ("host" in stored or "hostaddr" in stored):
+        return make_conninfo(address_of(address), **_beside_service(stored))
     kept = {
         name: value
         for name, value in stored.items()
-        if name in allowed and _may_replace(name, value, own.get(name))
+        if name in SAFEGUARDS and _may_replace(name, value, own.get(name))
     }
     return make_conninfo(address_of(address), **kept)
+
+
+def _beside_service(stored: dict[str, str]) -> dict[str, str]:
+    """Return the safeguards for a service whose host the stored address replaces.
+
+    The checks in the file of the service keep its password from going to another host. So a
+    stored check must not replace them with less, and leaving it out would protect less than the
+    job did.
+    """
+    kept = {name: stored[name] for name in SAFEGUARDS if stored.get(name, "disable") != "disable"}
+    for name, value in kept.items():
+        if name not in CHOICES and value != STRICTEST.get(name):
+            raise InvalidArgument(
+                f"the stored address has a service and a host, so its {name} could weaken the "
+                "checks of that service; give the address yourself, with "
+                "`jobs remove --postgres URL`, or `jobs verify --file jobs.toml`"
+            )
+    return kept
 
 
 def _may_replace(name: str, stored: str, own: str | None) -> bool:

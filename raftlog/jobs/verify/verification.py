@@ -45,8 +45,10 @@ def verify_sink(
     """Compare the tables that the job `name` writes. Raises ClientError."""
     destination = _destination_of(brokers, name)
     if destination.format == "postgres":
-        stored = url_of_stored(destination.place, safeguards=destination.safeguards)
-        destination = replace(destination, place=urls.by_job.get(name) or stored)
+        url = urls.by_job.get(name) or url_of_stored(
+            destination.place, safeguards=destination.safeguards
+        )
+        destination = replace(destination, place=url)
     with ExitStack() as stack:
         client = stack.enter_context(connect(TableClient, brokers))
         stores = stack.enter_context(closing(Tables(destination)))

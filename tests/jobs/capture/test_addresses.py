@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from raftlog.client.errors import InvalidArgument
 from raftlog.jobs.capture.addresses import address_to_store, url_of_stored
 from raftlog.jobs.capture.connections import address_of, parse_url, servers_of
 
@@ -43,7 +44,16 @@ def test_a_stored_address_weakens_nothing(monkeypatch: pytest.MonkeyPatch) -> No
     stored = f"{URL}?sslmode=require&sslrootcert=system&passfile=/x&sslkey=/x&options=-x"
     assert parse_url(url_of_stored(stored)) == PLACE
     assert parse_url(url_of_stored(f"{URL}?sslmode=verify-full"))["sslmode"] == "verify-full"
-    assert "sslmode" not in url_of_stored("service=shop host=other sslmode=verify-full")
+
+
+def test_a_service_with_a_host_has_the_checks_of_both_or_is_refused() -> None:
+    place = "service=shop host=other"
+    strictest = f"{place} sslmode=verify-full channel_binding=require"
+    assert parse_url(url_of_stored(address_to_store(strictest))) == parse_url(strictest)
+    assert parse_url(url_of_stored(f"{place} sslmode=disable")) == parse_url(place)
+    for check in ("sslmode=require", "sslmode=verify-full sslrootcert=/ca.pem"):
+        with pytest.raises(InvalidArgument, match="--postgres URL"):
+            url_of_stored(address_to_store(f"{place} {check}"))
 
 
 def test_the_mode_that_system_certificates_imply_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
