@@ -47,7 +47,7 @@ SOURCES = {
     "weight": Source("real", "real", "0.3|7"),
     "cash": Source("money", "money", "1|2.50|-0.07", "0|9000000000.99"),
     "flag": Source("boolean", "boolean", "true|false"),
-    "note": Source("text", 'text COLLATE "C.utf8"', WORDS, "|'|a\\b|one\ntwo|\t|%"),
+    "note": Source("text", 'text COLLATE "C.utf8"', WORDS, "|'|a\\b|one\ntwo|\t\x1b|%"),
     "name": Source("text", 'varchar(20) COLLATE "C.utf8"', "paid|a|b |é|Ω|,", ""),
     "digits": Source("text", 'text COLLATE "C.utf8"', "1|0", "-12| 7|1.50|t|1e3"),
     "code": Source("char", 'char(6) COLLATE "C.utf8"', "paid|open|é|a b", ""),
@@ -90,7 +90,7 @@ COMPUTED = {
     known.NARROW: ("r::real", "weight::real"),
     known.SIMPLE: ("interval '900 hours'", "interval '-36 hours'", "interval '90' minute"),
     known.DAYS: ("interval '1 month'", "interval '-2 weeks'", "interval '3' day"),
-    "integer": ("id",),
+    "integer": ("id", "(id % 12 + 1)"),
 }
 CONSTANTS = {
     "integer": ("0", "2", "(-3)"),
@@ -116,10 +116,11 @@ LITERALS = {
         "' *,'",
         "'a*i+'",
     ),
+    "search": ("'^one.two$'", "'^(pa|op).*[dn]$'", "'^a|b$'", "'x.y'", "'(a,)+b?'", "'\\.'"),
     "replacement": ("''", "'é'", "'&'"),
     "zone": ("'UTC'", "'Europe/Berlin'", "'Asia/Kolkata'", "'America/New_York'"),
 }
-JSON_TYPES = ("jsonb", JSON_PART, known.JSON_KEY)
+JSON_TYPES = ("jsonb", JSON_PART, known.JSON_KEY, "json")
 # How a result is read where the two sides give it different forms: here, and in PostgreSQL.
 READINGS = {
     **dict.fromkeys(known.types_of("interval"), ("timestamp '2001-01-31' + {}",) * 2),

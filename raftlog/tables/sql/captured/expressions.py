@@ -24,7 +24,18 @@ from ..conversions import EQUAL, OF_WHOLE_LIST, OF_WHOLE_VALUE, PICKING, UNEQUAL
 from ..scopes import Column, Scope, Usual, below, inside, stop_tracing
 from ..tree import expressions_in
 from . import floats, numbers, texts
-from .editor import Editor, Value, derived, meaning_of, meanings_in, nullable, place_of, with_nulls
+from .editor import (
+    Editor,
+    Value,
+    columns_in,
+    derived,
+    meaning_of,
+    meanings_in,
+    nullable,
+    place_of,
+    with_nulls,
+)
+from .known import ISO_TIME
 from .matching import cast_type, is_cast_to_char, operation_of
 
 EQUALITIES: Final = (*EQUAL, *UNEQUAL, "COMPARE_DISTINCT_FROM", "COMPARE_NOT_DISTINCT_FROM")
@@ -76,6 +87,19 @@ SUBSTRINGS: Final = {
     2: "substr(_0, if(_1 < 1, 1, _1))",
     3: "substr(_0, if(_1 < 1, 1, _1), if(_1 < 1, if(_1 + _2 < 1, 0, _1 + _2 - 1), _2))",
 }
+# DuckDB would read the parts of `03/04/24` in another order.
+CHECKED_TIME: Final = (
+    f"case when not regexp_full_match(_0, '{ISO_TIME}') "
+    "then error('only a text in ISO 8601, such as 2024-01-31 21:00, can be cast to a time') "
+    "else _0 end"
+)
+# PostgreSQL also finds an item 0 in a value that is no array.
+FIRST_ITEM: Final = "if(json_type(_0) in ('ARRAY', 'OBJECT'), _0 ->> 0, _0 ->> '$')"
+# In JSON, DuckDB writes the code of a control character with capitals.
+LOWER_ESCAPES: Final = (
+    r"array_to_string(list_transform(regexp_extract_all(_0::text, '\\u....|\\.|[^\\]+'), "
+    r"lambda part: if(starts_with(part, '\u'), lower(part), part)), '')"
+)
 INTERVAL_PARTS: Final = (
     "year(_0) * 12 + month(_0)",
     "day(_0)",
@@ -232,6 +256,9 @@ class Expressions:
             editor.settle()
         elif meaning.name == "text" and own.name == "inet":
             editor.wrap(value, texts.INET_AS_TEXT)
+        elif meaning.name == "text" and own.columns and function_of(value.node) == "to_json":
+            editor.wrap(value, LOWER_ESCAPES)
+            meaning.collation = editor.default_collation
         elif meaning.name == "text":
             self._prepare_printing(value)
         texts.as_argument(editor, value)
@@ -250,6 +277,10 @@ class Expressions:
         elif target == "double" and name == "float":
             cast = "try_cast" if node.get("try_cast") else "cast"
             editor.convert(node, f"{cast}(_0 as double)", value)
+        elif target in ("date", "timestamp", "timestamptz") and _is_captured_text(value):
+            if not node.get("try_cast"):
+                editor.wrap(value, CHECKED_TIME)
+                editor.settle()
         elif meaning.name == "text" and sizes:
             editor.replace(node, f"left(_0::text, {sizes[0]})", value)
         return derived(meaning, [value])
@@ -379,6 +410,9 @@ class Expressions:
             return self._choice(values[-2:])
         if function in ("list", "array_agg", "list_value"):
             return below(ITEM, self._choice(values))
+        if function == "string_to_array" and first.meaning.columns and len(values) == 2:
+            editor.replace(node, "if(_0 = '', [], string_to_array(_0, _1))", *values)
+            return below(ITEM, derived(Meaning("text", collation=first.meaning.collation), values))
         if function in ("row", "struct_pack"):
             # Fields are not followed. A place that nothing unpacks keeps them for the warnings.
             fields = tuple(meanings_in(each.usual for each in values))
@@ -444,6 +478,19 @@ class Expressions:
         if function == "array_length" and constant_of(values[-1].node, "INTEGER") == "1":
             editor.convert(node, "nullif(len(_0), 0)", first)
             return Meaning("integer")
+        last = constant_of(values[-1].node, "STRING") or ""
+        if own.columns and operation_of(node) == "~" and "." in last.replace("\\.", ""):
+            # In PostgreSQL, `.` also matches a line break.
+            editor.replace(node, "regexp_matches(_0, _1, 's')", *values)
+            return Meaning("boolean")
+        if function == "array_to_string" and columns_in([first.usual]) and len(values) == 2:
+            template = "if(_0 is null, null, coalesce(array_to_string(_0, _1), ''))"
+            editor.replace(node, template, *values)  # Only nulls give an empty text there.
+            items = meanings_in([first.usual])
+            return Meaning("text", collation=max(each.collation for each in items))
+        if function == "->>" and own.columns and constant_of(values[-1].node, "INTEGER") == "0":
+            editor.replace(node, FIRST_ITEM, first)
+            return Meaning("text", collation=editor.default_collation)
         if LIKE.fullmatch(function):
             texts.like(editor, node, function, values)
             return Meaning("boolean")
@@ -553,6 +600,11 @@ class Expressions:
             self._trees.wrap(operands_of(each.node)[0], part)
         template = "to_months(_0::int) + to_days(_1::int) + to_microseconds(_2::bigint)"
         self._editor.replace(node, template, *sums)
+
+
+def _is_captured_text(value: Value) -> bool:
+    is_text = value.meaning.name in ("text", "varchar") or function_of(value.node) == "->>"
+    return is_text and bool(value.meaning.columns)
 
 
 def _sorts_by_key(meaning: Meaning) -> bool:

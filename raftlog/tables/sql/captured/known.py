@@ -75,6 +75,10 @@ class LiteralKind(NamedTuple):
 # Here `.` does not match a line break, and an empty match is replaced differently.
 CHARACTER: Final = r"([^][\\(){}*+?|^$.]|\\[.()+*?$]|\[\^?[\w @.-]+\])"
 REPEATED: Final = CHARACTER + r"([*+?]|\{[0-9](,[0-9]?)?\})?"
+# Whether a text matches does not depend on the alternative that is tried first.
+SOUGHT: Final = rf"({REPEATED}|\.[*+?]?)"
+CHOICE: Final = rf"{SOUGHT}+(\|{SOUGHT}+)*"
+SEARCH: Final = rf"\^?({SOUGHT}|\({CHOICE}\)[*+?]?)+\$?"
 REQUIRED: Final = CHARACTER + r"(\+|\{[1-9](,[0-9]?)?\})?"
 LITERALS: Final = {
     "count": LiteralKind(r"[0-9]{1,6}", "an integer from 0 on"),
@@ -89,6 +93,10 @@ LITERALS: Final = {
         rf"'\^?({REPEATED})*{REQUIRED}({REPEATED})*\$?'",
         "a regular expression of characters, `[a-z]`, repetitions, `^` and `$`, but without `.`, "
         "that matches no empty text",
+    ),
+    "search": LiteralKind(
+        rf"'{SEARCH}(\|{SEARCH})*'",
+        "like a `regex`, but also with `.`, alternatives and groups that are not nested",
     ),
     "replacement": LiteralKind(r"'[^\\]*'", "a string without a backslash"),
     "zone": LiteralKind(
@@ -268,9 +276,10 @@ GROUPS: Final = (
     _values("text", "T({string}, {count}, {word})", of=("lpad", "rpad")),
     _values("text", "T({string}, {text}, {text})", of=("replace", "translate")),
     _values("text", "chr({position})"),
-    _values("text", "repeat({string}, {count})", "split_part({string}, {word}, {position})"),
+    _values("text", "repeat({string}, {count})", "split_part({string}, {word}, {integer})"),
+    _values("text", "array_to_string({text[]}, {word})"),
     _values("integer", "strpos({string}, {text})", "position({text} in {text})"),
-    _values("boolean", "starts_with({text}, {text})", "{text} ~ {regex}"),
+    _values("boolean", "starts_with({text}, {text})", "{text} ~ {search}"),
     _values(
         "boolean",
         "{string} T {pattern}",
@@ -328,13 +337,19 @@ GROUPS: Final = (
     _values("interval", "{interval} * {integer}", "{integer} * {interval}", "-{interval}"),
     _values("timestamp", "{timestamptz} at time zone {zone}"),
     _values("timestamptz", "{timestamp} at time zone {zone}", "to_timestamp({integer})"),
-    _values("date", "make_date({integer}, {position}, {position})"),
+    _values("date", "make_date({integer}, {integer}, {position})"),
+    _values(DAYS, "({integer} || ' T')::interval", of=("day", "days", "month", "months")),
+    _values(SIMPLE, "({integer} || ' T')::interval", of=("hours", "minutes", "seconds")),
     # JSON and arrays
     # PostgreSQL also finds an item 0 in a value that is no array.
     _values(JSON_PART, "{document} -> {key}", "{document} -> {position}"),
     _values("text", "{document} ->> {key}", "{document} ->> {position}"),
     _values(JSON_PART, "{document} -> 0 -> {key}"),
     _values("text", "{document} -> 0 ->> {key}"),
+    _values("text", "{document} ->> 0"),
+    _values("json", "to_json({T})", of=("text", "integer", "boolean", "text[]", "integer[]")),
+    _values("text", "to_json({T})::text", of=("text", "integer", "boolean", "text[]", "integer[]")),
+    _values("text[]", "string_to_array({text}, {word})"),
     _values(ARRAY, "array[{T}, {T}]", of=("exact", "text", "date")),
     _values(ITEM, "({array})[{position}]"),
     _values("integer", "cardinality({array})"),

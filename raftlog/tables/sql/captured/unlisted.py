@@ -61,6 +61,8 @@ WRITTEN: Final = {
     "!~~*": "not ilike",
     "regexp_full_match": "similar to",
 }
+# What these classes of a regular expression match depends on the locale of the database.
+CLASSES: Final = {r"\d": "[0-9]", r"\D": "[^0-9]", r"\w": "[A-Za-z0-9_]", r"\s": "[ ]"}
 TAKING_STRINGS: Final = (UNKNOWN, *FAMILIES["string"], "enum")  # These are text here, too.
 LISTING: Final = ("string_agg", "array_agg", "list")
 CALLED: Final = {"quantile_cont": "percentile_cont", "quantile_disc": "percentile_disc"}
@@ -191,7 +193,7 @@ class Uses:
     def _add(self, node: Node, columns: Sequence[str], use: str) -> None:
         self._seen.setdefault(id(node), (node, {}))
         if columns:
-            problem = f"{', '.join(columns)}: {use} {NOT_KNOWN}; {ADVICE}"
+            problem = f"{', '.join(columns)}: {use} {NOT_KNOWN}; {_advice_for(node)}"
             self.unlisted[id(node)] = Unlisted(problem, self._is_approximation(node))
 
     def _is_approximation(self, node: Node) -> bool:
@@ -340,6 +342,15 @@ class Uses:
             return f" {WRITTEN.get(operation, operation)} ".join(operands)
         name = re.sub(r"^(COMPARE|OPERATOR)_|_EXPR$", "", CALLED.get(operation, operation))
         return f"{name.lower()}({', '.join(operands)})"
+
+
+def _advice_for(node: Node) -> str:
+    if function_of(node).startswith("regexp_"):
+        patterns = "".join(map(literal_of, operands_of(node)[1:2]))
+        for escape in re.findall(r"\\.", patterns):
+            if escape in CLASSES:
+                return f"write `{CLASSES[escape]}` for `{escape}`, which depends on the locale"
+    return ADVICE
 
 
 def _is_only_in_duckdb(node: Node) -> bool:
