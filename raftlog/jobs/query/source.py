@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 import pyarrow as pa
 
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.fields.watch import places_of
 from raftlog.jobs.runtime.consent import Incident, event_of
 from raftlog.jobs.runtime.work import PossibleLoss
@@ -94,7 +94,7 @@ class Source:
         self._skips = self._uses.skips(fields)
         self._open_table()
         self._check_strings()
-        self._warn_of_text()
+        self._check_mixed_text()
         self.chunk_limits = self._table.rows_max, self._table.part_bytes
 
         self._named = [
@@ -127,14 +127,17 @@ class Source:
             if not covers(accepted, place) and self._uses.names(fields, place)
         )
 
-    def _warn_of_text(self) -> None:
-        """A field stays text even if only its first value was a word."""
+    def _check_mixed_text(self) -> None:
+        """Refuse to compare text that has had other values. Later ones may all be numbers."""
         for place, kind in simple_types(self.types.fields):
-            if kind == MIXED and self._query.wanted.uses.may_compare(name_in_query(place)):
-                self._warn(
-                    f"{self._topic.name}: {text_of_place(place)} is text, so its numbers are "
-                    f"compared as text; {self._advice(declaration_of(place, pa.float64()))} "
-                    "makes numbers"
+            is_guessed_text = kind == MIXED and not covers(self._declared.places, place)
+            if is_guessed_text and self._query.wanted.uses.may_compare(name_in_query(place)):
+                as_numbers = self._advice(declaration_of(place, pa.float64()))
+                as_text = self._advice(declaration_of(place, pa.string()))
+                raise InvalidArgument(
+                    f"{self._topic.name}: {text_of_place(place)} has both strings and other "
+                    "values, which would be compared as text. "
+                    f"For numbers, give {as_numbers}; for text, give {as_text}"
                 )
 
     def _check_strings(self) -> None:

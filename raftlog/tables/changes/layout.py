@@ -3,7 +3,7 @@
 These rules are for topics without a definition; jobs/sink/ has those for the others.
 A column is never dropped. If the source changes a type, the column takes a kind that holds the old
 and the new values. A kind that was guessed from a value changes a column in only one case: from
-whole numbers to fractions.
+whole numbers to fractions. See open_decimals.py for the numbers that need more digits.
 """
 
 from __future__ import annotations

@@ -124,6 +124,17 @@ def test_a_fraction_keeps_an_earlier_long_exact(pipeline: Pipeline) -> None:
     assert pipeline.counts()["10:01"] == 1e300
 
 
+@pytest.mark.parametrize("amounts", [(2**53 + 1, 0.5), (0.5, 2**53 + 1)])
+def test_a_view_keeps_a_long_and_a_fraction_exact(
+    pipeline: Pipeline, amounts: tuple[float, float]
+) -> None:
+    for key, amount in enumerate(amounts):
+        pipeline.send(Record({"amt": amount}, key=str(key)))
+        pipeline.run("select sum(amt) n from {topic}", "--latest-rows", pipeline.source)
+    row = json.loads(pipeline.read()[-1].value(), parse_float=Decimal)
+    assert row["n"] == 2**53 + Decimal("1.5")
+
+
 def test_a_stray_word_leaves_numbers_as_they_are(pipeline: Pipeline) -> None:
     query = "select max(amt) n from {topic}"
     pipeline.send(at(0, amt=9))
@@ -133,15 +144,22 @@ def test_a_stray_word_leaves_numbers_as_they_are(pipeline: Pipeline) -> None:
     assert pipeline.counts() == {"10:00": 10.5}
 
 
-def test_a_field_that_began_as_text_takes_all_and_warns(pipeline: Pipeline) -> None:
+@pytest.mark.parametrize(("kind", "status", "largest"), [("double", 1, 10), ("string", 0, "9")])
+def test_a_field_that_began_as_text_is_not_compared_once_it_has_numbers(
+    pipeline: Pipeline, kind: str, status: int, largest: float | str
+) -> None:
     query = "select max(amt) n from {topic}"
-    for amount in ("oops", [1], 9, 10):
-        pipeline.send(at(0, amt=amount))
-        printed = pipeline.run(query, *BY_MINUTE)
-    advice = re.search(r"--types .* --accept-change", printed)
+    pipeline.send(at(0, amt="12B"))
+    pipeline.run(query, *BY_MINUTE)
+    pipeline.send(at(0, amt=9))
+    refusal = pipeline.run(query, *BY_MINUTE, status=2)
+    assert pipeline.counts() == {"10:00": "12B"}
+
+    advice = re.search(rf"--types \S*amt={kind}\S* --accept-change", refusal)
     assert advice
-    assert "lacks 2 records" in pipeline.run(query, *BY_MINUTE, *shlex.split(advice[0]), status=1)
-    assert pipeline.counts() == {"10:00": 10}
+    pipeline.send(at(0, amt=10))
+    pipeline.run(query, *BY_MINUTE, *shlex.split(advice[0]), status=status)
+    assert pipeline.counts() == {"10:00": largest}
 
 
 @pytest.mark.parametrize("is_nested", [pytest.param(True, marks=pytest.mark.soak), False])

@@ -216,9 +216,10 @@ class ChangeBuilder:
         if self.definition is None and self._output.layout.origin is None:
             self._warn_of_numbers_in_text(changes)
             clear_null_words(changes, self._output.changes_layout, self._on_null_word)
-            return self._output.changes_layout.grown_for_all(
+            layout = self._output.changes_layout.grown_for_all(
                 changes, self.table.NAMING, self._warn_of_mixed
             )
+            return self.table.with_exact_numbers(layout, changes, self.stage)
         # Older records lose the fields that the definition lacks.
         layout = self._output.changes_layout
         fields = {column.field for column in layout.columns}

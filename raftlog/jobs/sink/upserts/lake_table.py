@@ -30,7 +30,7 @@ from raftlog.tables.changes.arrow_rows import (
 )
 from raftlog.tables.changes.change import DELETE, Change, RowId, completed
 from raftlog.tables.changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
-from raftlog.tables.changes.open_decimals import too_narrow, widened
+from raftlog.tables.changes.open_decimals import holds, is_open_double, too_narrow, widened
 from raftlog.tables.columns import KEY, PARTITION
 from raftlog.tables.formats.null_words import without_null_words
 
@@ -70,6 +70,22 @@ class LakeTable(ChangeTable):
             adopt(self._with_wider_decimals(with_rows, stage))
         for change, reason in convert_rows(with_rows, self._output.changes_layout):
             change.error = reason
+
+    def with_exact_numbers(
+        self, layout: ChangeLayout, changes: list[Change], stage: Stage | None
+    ) -> ChangeLayout:
+        """Make longs a decimal instead of a double if that would round a stored value."""
+        kinds = {column.field: column.kind for column in self._output.changes_layout.columns}
+        wider = {}
+        for column in filter(is_open_double, layout.columns):
+            if kinds.get(column.field, column.kind) == column.kind:
+                continue
+            self._output.commit()  # The values in memory count, too.
+            if not holds(column, chain.from_iterable(self._values_of(column, stage))):
+                new = [change.row.get(column.field) for change in changes]
+                stored = chain.from_iterable(self._values_of(column, stage))
+                wider[column] = widened(column, chain(new, stored))
+        return layout.replacing(wider)
 
     def _with_wider_decimals(self, changes: list[Change], stage: Stage | None) -> ChangeLayout:
         """Give each open decimal a type that holds these values and those of the table."""

@@ -16,7 +16,9 @@ from raftlog.tables.changes.change import (
     split_key_warning,
     unavailable_warning,
 )
+from raftlog.tables.changes.kinds import BIGINT, NUMBER
 from raftlog.tables.changes.layout import ChangeLayout, Naming
+from raftlog.tables.changes.open_decimals import too_narrow
 from raftlog.tables.changes.parsing import ChangeParser
 
 from ..output import Output
@@ -88,6 +90,14 @@ class ChangeTable(ABC):
     @abstractmethod
     def _has_values(self, name: str) -> bool:
         """True if this column of the table is not null in some row."""
+
+    def with_exact_numbers(
+        self, layout: ChangeLayout, changes: list[Change], stage: Stage | None
+    ) -> ChangeLayout:
+        """Return the next layout with kinds that keep all digits. In PostgreSQL, NUMBER does."""
+        longs = tuple(column for column in layout.columns if column.kind == BIGINT)
+        narrow = too_narrow(layout._replace(columns=longs), changes)
+        return layout.replacing({column: column._replace(kind=NUMBER) for column in narrow})
 
     def has_column(self, name: str) -> bool:
         return bool(self.existing([name]))

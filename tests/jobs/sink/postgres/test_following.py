@@ -128,6 +128,28 @@ def test_a_table_has_the_newest_row_of_each_key(table: Table) -> None:
     assert table.follow(change("c", 8, n=1)).values() == {8: 1}
 
 
+def test_guessed_numbers_keep_all_digits_in_any_order(table: Table) -> None:
+    large = 2**53 + 1
+    rows = [
+        {"id": 0, "fraction_first": 1.5, "long_first": large, "whole": 1, "short": 1},
+        {"id": 1, "fraction_first": large, "long_first": 1.5, "whole": 2**64 + 1, "short": 0.5},
+    ]
+    for row in rows:
+        table.follow(Record(row, key=str(row["id"])))
+    assert [{name: row[name] for name in rows[0]} for row in table.rows()] in (rows, rows[::-1])
+    assert table.values("_unavailable") == {0: None, 1: None}
+    assert type(table.values("short")[1]) is (Decimal if table.form == "postgres" else float)
+
+
+@only_arrow
+def test_a_new_table_keeps_the_digits_of_guessed_numbers(table: Table) -> None:
+    numbers = {0: 1.5, 1: 2**53 + 1}
+    table.follow(*(Record({"id": key, "n": n}, key=str(key)) for key, n in numbers.items()))
+    assert table.values() == numbers
+    table.follow(Record({"id": 2, "n": 1e-20}, key="2"), Record({"id": 3, "n": "n/a"}, key="3"))
+    assert table.values() == numbers | {2: Decimal("1e-20"), 3: None}
+
+
 @long
 @pytest.mark.soak_except(table="delta")
 def test_a_repeated_snapshot_may_move_a_key_to_a_partition_that_is_read_first(table: Table) -> None:
