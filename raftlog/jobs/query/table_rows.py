@@ -48,9 +48,10 @@ from raftlog.tables.decoding import null_word_warner
 from raftlog.tables.formats.nested_casts import cast_rows
 from raftlog.tables.formats.places import new_places
 from raftlog.tables.late_values import ReadAgain
+from raftlog.tables.query_uses import name_in_query
 from raftlog.tables.scan import Topic
 from raftlog.tables.table import TopicTable
-from raftlog.tables.text_numbers import check_columns
+from raftlog.tables.text_numbers import NumbersInText, check_columns
 from raftlog.tables.unpacking import unpack
 from raftlog.tables.usual_types import UsualType
 
@@ -321,6 +322,9 @@ class ChangedRows(TableRows):
         is_needed = {*self._wanted.uses.texts, *self._wanted.json_names}.__contains__
         clear_null_words(changes, self._layout, self._on_null_word, is_needed=is_needed)
         layout = self._layout.grown(changes, Naming())
+        for column in layout.texts_with_numbers(changes):
+            if self._wanted.uses.may_compare(name_in_query((column.name,))):
+                raise NumbersInText(self._topic.name, (column.field,), self._advice)
         narrow = too_narrow(layout, changes)
         self._layout = layout.replacing({each: widened(each, narrow[each]) for each in narrow})
         used = tuple(
@@ -334,6 +338,9 @@ class ChangedRows(TableRows):
             (each.name,): UsualType("double") for each in used if each.arrow_kind == NUMERIC_TEXT
         }
         return layout._replace(columns=used)
+
+    def _advice(self, declaration: str) -> str:
+        return self._options.with_new(self._wanted.option(declaration))
 
     def _completed(self, changes: list[Change], names: Mapping[str, str]) -> list[Change]:
         """Take the large values that updates have left out from the rows that they replace."""

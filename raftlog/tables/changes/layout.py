@@ -134,6 +134,17 @@ class ChangeLayout(NamedTuple):
             if not all(is_of_kind(each.row.get(field), kind) for each in changes if not each.error)
         ]
 
+    def texts_with_numbers(self, changes: Sequence[Change]) -> list[Column]:
+        """Return the undeclared columns of text in which these changes have guessed numbers."""
+        numbers = {
+            field
+            for form in {change.form for change in changes}
+            for field in form.guessed
+            if form.kinds.get(field) in (BIGINT, NUMBER)
+        }
+        texts = (each for each in self.columns if each.kind == TEXT and not each.is_declared)
+        return [column for column in texts if column.field in numbers]
+
     def grown_for_all(
         self,
         changes: Sequence[Change],

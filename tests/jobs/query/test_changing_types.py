@@ -135,6 +135,19 @@ def test_a_view_keeps_a_long_and_a_fraction_exact(
     assert row["n"] == 2**53 + Decimal("1.5")
 
 
+def test_a_view_does_not_compare_later_numbers_as_text(pipeline: Pipeline) -> None:
+    words = "select max(amt) n from {topic}", "--latest-rows", pipeline.source
+    pipeline.send(Record({"amt": "open"}, key="a"), Record({"amt": "closed"}, key="b"))
+    pipeline.run(*words)
+    pipeline.send(Record({"amt": 9}, key="c"))
+    refusal = pipeline.run(*words, status=2)
+
+    advice = re.search(r"--types \S*amt=string\S* --accept-change", refusal)
+    assert advice
+    pipeline.run(*words, *shlex.split(advice[0]))
+    assert json.loads(pipeline.read()[-1].value()) == {"n": "open"}
+
+
 def test_a_stray_word_leaves_numbers_as_they_are(pipeline: Pipeline) -> None:
     query = "select max(amt) n from {topic}"
     pipeline.send(at(0, amt=9))

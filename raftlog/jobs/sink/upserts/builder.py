@@ -19,7 +19,7 @@ from raftlog.records.captured.definitions import Definition
 from raftlog.tables.changes.arrow_rows import arrow_type
 from raftlog.tables.changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
 from raftlog.tables.changes.keyless import KeylessRows
-from raftlog.tables.changes.kinds import BIGINT, NUMBER, TEXT
+from raftlog.tables.changes.kinds import BIGINT, NUMBER
 from raftlog.tables.changes.layout import ChangeLayout, Column, declared_kinds
 from raftlog.tables.changes.null_word_rows import UndecidedColumns, clear_null_words
 from raftlog.tables.changes.parsing import horizon_after, obstacle, warn_of_deleted_start
@@ -196,15 +196,8 @@ class ChangeBuilder:
             self._output.warn(f"{self._output.store.place}: {warning}")
 
     def _warn_of_numbers_in_text(self, changes: list[Change]) -> None:
-        forms = {change.form for change in changes}
-        numbers = {
-            field
-            for form in forms
-            for field in form.guessed
-            if form.kinds.get(field) in (BIGINT, NUMBER) and field not in self._mixed_fields
-        }
-        for column in self._output.changes_layout.columns:
-            if column.field in numbers and column.kind == TEXT and not column.is_declared:
+        for column in self._output.changes_layout.texts_with_numbers(changes):
+            if column.field not in self._mixed_fields:
                 self._output.warn_once(
                     f"{self._output.store.place}: the column {column.name} is text, "
                     "so its numbers are stored as text; for numbers, fill a new table"
