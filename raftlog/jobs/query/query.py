@@ -21,7 +21,6 @@ from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.jobs.runtime.logged import LogOnly
 from raftlog.jobs.runtime.retries import pause
 from raftlog.jobs.runtime.work import Obstacle
-from raftlog.pipeline.problems import Cause, Problem
 from raftlog.records.captured.definitions import Definition
 from raftlog.records.schemas.declared_types import Place
 from raftlog.tables.changes.meanings import Meanings
@@ -123,7 +122,6 @@ class Query:
         self.is_bound = False  # It is False again when a table or a file has other columns.
         self.file_problem: str | None = None
         self.zone_note: str | None = None  # Set while its zone is not that of its database.
-        self.missing_children: list[Problem] = []
         self._definitions: Mapping[str, Definition] = {}
         self._table_rows: dict[str, pa.Table] = {}  # They are empty, and only tell the columns.
         self._stored: dict[str, StoredRows] = {}
@@ -337,31 +335,30 @@ class Query:
         self._captured = self._captured._replace(meanings={**known, name: meanings})
 
     def use_definitions(self, definitions: Mapping[str, Definition]) -> None:
-        """Warn if the databases of these captured topics would give another answer.
+        """Raise OtherAnswer if the databases of these captured topics would give another answer.
 
-        Raises OtherAnswer for another time zone, unless the user has chosen one.
+        A time zone that the user has chosen may differ from theirs.
         """
         definitions = {**self._definitions, **definitions}
         if definitions == self._definitions:
             return
         options = self._options
         nodes = self._tables.nodes
-        known = {self.zone_note, *(each.detail for each in self.missing_children)}
+        known = self.zone_note
         self.zone_note = zone_warning(
             nodes,
             definitions,
             zone=options.time_zone or UTC,
             way_to=self._way_to_zone,
         )
-        if self.zone_note and self.tables and options.target and not options.time_zone:
+        if self.zone_note and not options.time_zone:
             raise OtherAnswer(f"{self.zone_note}. To compute in UTC, give --time-zone UTC")
-        self._definitions = definitions
         of_tables = {name: each for name, each in definitions.items() if name in self.tables}
-        found = children_warnings(nodes, of_tables, after_edit=options.after_edit)
-        self.missing_children = [Problem(Cause.CAPTURE_WARNING, *each) for each in found]
-        for warning in (self.zone_note, *(each.detail for each in self.missing_children)):
-            if warning and warning not in known:
-                self._warn(LogOnly(warning))
+        if lacking := dict(children_warnings(nodes, of_tables, after_edit=options.after_edit)):
+            raise OtherAnswer(". ".join(lacking.values()))
+        self._definitions = definitions
+        if self.zone_note and self.zone_note != known:
+            self._warn(LogOnly(self.zone_note))
         for warning in declaration_warnings(definitions, self.wanted_by_topic, self.tables):
             self._warn(warning)
 

@@ -21,6 +21,7 @@ from raftlog.jobs.runtime.work import WorkReport
 from raftlog.pipeline.problems import Cause, Problem
 from raftlog.pipeline.reports import JobStatus
 from raftlog.records.captured.definitions import Definition, Snapshot
+from raftlog.tables.sql.captured.queries import OtherAnswer
 from tests.in_process import run_here
 from tests.jobs.query import judge
 from tests.jobs.query.runs import BY_MINUTE, COUNT, TEN_MS, Pipeline, at
@@ -76,7 +77,7 @@ def test_a_query_that_stops_matching_has_no_gap(
     assert pipeline.read()
 
 
-def query_of(text: str, captured: Sequence[str], **options: Any) -> Query:
+def use_captured(text: str, captured: Sequence[str], **options: Any) -> None:
     query = Query(Options(text=text, target="out", **options), ["a", "b"], warn=lambda _: None)
     table = Definition(
         capture="shop",
@@ -86,15 +87,16 @@ def query_of(text: str, captured: Sequence[str], **options: Any) -> Query:
         snapshot=Snapshot(number=1),
         time_zone="Asia/Tokyo",
     )
-    query.use_definitions(dict.fromkeys(captured, table))
-    return query
+    with closing(query):
+        query.use_definitions(dict.fromkeys(captured, table))
 
 
 @pytest.mark.parametrize("window_ms", [60_000, 86_400_000])
 def test_the_advice_for_another_zone_works(pipeline: Pipeline, window_ms: int) -> None:
     text = "select max(_timestamp::date) newest from {topic}"
-    with closing(query_of(text.format(topic="a"), "a", window_ms=window_ms)) as query:
-        advice = query.zone_note
+    with pytest.raises(OtherAnswer, match="give --time-zone UTC") as refusal:
+        use_captured(text.format(topic="a"), "a", window_ms=window_ms)
+    advice = str(refusal.value)
     pipeline.send(at(0, id=1))
     words = (text, f"--window={window_ms}ms")
     pipeline.run(*words)

@@ -181,7 +181,9 @@ def test_a_query_warns_of_the_zone_of_its_database(pipeline: Pipeline) -> None:
     assert "zone" not in pipeline.command(*verify)
 
     stream = f'select after.created::date as day from "{pipeline.topic("orders")}"'
-    assert "--time-zone CET" in pipeline.command("sql", stream, "--into", f"{name}2", "--until-end")
+    days = ["sql", stream, "--into", f"{name}2", "--until-end"]
+    assert "--time-zone CET" in pipeline.command(*days, status=2)
+    assert "zone" not in pipeline.command(*days, *advice.split())
 
     def once(zone: str) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "raftlog_cli", "-b", pipeline.servers, *query]
@@ -193,7 +195,7 @@ def test_a_query_warns_of_the_zone_of_its_database(pipeline: Pipeline) -> None:
     assert "04-30" not in advised.stdout
 
 
-def test_a_parent_without_its_children_is_a_warning(pipeline: Pipeline) -> None:
+def test_a_view_of_a_parent_without_its_children_is_refused(pipeline: Pipeline) -> None:
     name = f"{pipeline.database.name}_total"
     pipeline.database.run("CREATE TABLE logs (id int PRIMARY KEY); INSERT INTO logs VALUES (1)")
     pipeline.capture("public.*")
@@ -207,16 +209,14 @@ def test_a_parent_without_its_children_is_a_warning(pipeline: Pipeline) -> None:
         "INSERT INTO may VALUES (1); INSERT INTO monday VALUES (2)",
     )
     pipeline.capture("public.logs")
-    pipeline.command("sql", text, *tables, *into, status=1)
-    assert [each.code for each in job_of(pipeline, name).problems] == ["copy-differs"]
+    assert "Once each is captured" in pipeline.command("sql", text, *tables, *into, status=2)
     pipeline.capture("public.*")
     assert "inherit" in pipeline.command("sql", text, *tables)
-    warning = pipeline.command("sql", text, *tables, *into)
-    assert [each.code for each in job_of(pipeline, name).problems] == ["capture-warning"]
+    refusal = pipeline.command("sql", text, *tables, *into, status=2)
     assert "inherit" in pipeline.command("jobs", "verify", name, "--query", text, status=1)
 
     union, children = re.search(
-        r"read `(.*)` in its place.* also for (\S+ and \S+),", warning
+        r"read `(.*)` in its place.* also for (\S+ and \S+),", refusal
     ).groups()
     text = text.replace("from logs", f"from {union}")
     tables += [f"--latest-rows={each}" for each in children.split(" and ")]

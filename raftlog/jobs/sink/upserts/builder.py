@@ -19,7 +19,7 @@ from raftlog.records.captured.definitions import Definition
 from raftlog.tables.changes.arrow_rows import arrow_type
 from raftlog.tables.changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
 from raftlog.tables.changes.keyless import KeylessRows
-from raftlog.tables.changes.kinds import BIGINT, NUMBER
+from raftlog.tables.changes.kinds import BIGINT, NUMBER, TEXT
 from raftlog.tables.changes.layout import ChangeLayout, Column, declared_kinds
 from raftlog.tables.changes.null_word_rows import UndecidedColumns, clear_null_words
 from raftlog.tables.changes.parsing import horizon_after, obstacle, warn_of_deleted_start
@@ -306,6 +306,8 @@ class ChangeBuilder:
             if change.error is not None and change.record_id not in ahead:
                 if self._output.options.stops_at_bad:
                     problem = f"it is a bad record: {change.error}"
+                elif wrong_guess := self._wrong_guess(change):
+                    problem = wrong_guess
                 else:
                     bad.append(index)
             if problem is not None:
@@ -315,6 +317,26 @@ class ChangeBuilder:
                 raise self.stop_at(change, problem)
         self._buffer(raw, changes, bad)
         return True
+
+    def _wrong_guess(self, change: Change) -> str | None:
+        """Return the advice if a guessed type would turn a value of a plain record into null.
+
+        After a change event, the table is reported as differing instead.
+        """
+        if change.op != PLAIN or not change.misfits:
+            return None
+        wrong = set(change.misfits).intersection(change.form.guessed)
+        for column in self._output.changes_layout.columns:
+            if column.field in wrong and column.kind != TEXT and not column.is_declared:
+                place = (column.field,)
+                as_text = as_option(declaration_of(place, pa.string()))
+                as_before = as_option(declaration_of(place, arrow_type(column.arrow_kind)))
+                return (
+                    f"its value of {column.field} does not fit the type that was guessed from "
+                    f"earlier ones. To keep all values as text, continue with {as_text}. "
+                    f"To store null and a bad record, continue with {as_before}"
+                )
+        return None
 
     def obstacle(self, change: Change) -> str | None:
         problem = obstacle(change, partition_count=len(self._cursor.topic.offsets))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 import shutil
 import warnings
 from collections.abc import Iterator
@@ -139,6 +140,18 @@ def test_guessed_numbers_keep_all_digits_in_any_order(table: Table) -> None:
     assert [{name: row[name] for name in rows[0]} for row in table.rows()] in (rows, rows[::-1])
     assert table.values("_unavailable") == {0: None, 1: None}
     assert type(table.values("short")[1]) is (Decimal if table.form == "postgres" else float)
+
+
+@only_sinks
+@pytest.mark.parametrize(("advice", "kept"), [(0, {0: "1", 1: "many"}), (1, {0: 1, 1: None})])
+def test_a_sink_stops_before_a_word_among_guessed_numbers(
+    table: Table, advice: int, kept: dict[int, Any]
+) -> None:
+    table.follow(Record({"id": 0, "n": 1}, key="0"))
+    table.follow(Record({"id": 1, "n": "many"}, key="1"), status=1)
+    assert table.values() == {0: 1}
+    options = re.findall(r"--types\s+n=\w+", table.notes)
+    assert table.follow(options=options[advice]).values() == kept
 
 
 @only_arrow
