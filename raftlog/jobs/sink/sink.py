@@ -230,8 +230,7 @@ class Sink:
         if self._copy:
             self._copy.erase_if_due()
             # A capture's snapshot may move keys, but it also removes their old rows.
-            is_searched = output.layout.origin is None and not output.options.until_end
-            if is_searched and (state := output.store.state) is not None:
+            if output.layout.origin is None and (state := output.store.state) is not None:
                 self._copy.table.split_keys.update(
                     state.offsets, may_wait=not self._turn.is_limited
                 )

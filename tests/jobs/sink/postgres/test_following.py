@@ -167,7 +167,8 @@ def test_a_new_table_keeps_the_digits_of_guessed_numbers(table: Table) -> None:
 @pytest.mark.soak_except(table="delta")
 def test_a_repeated_snapshot_may_move_a_key_to_a_partition_that_is_read_first(table: Table) -> None:
     table.follow(change("r", 1, n=1))
-    table.follow(change("t", partition=1), change("r", 1, n=3, partition=1))
+    moved = change("r", 1, n=3, partition=1)
+    table.follow(change("t", partition=1), moved, status=1)
     assert "in more than one partition" in table.notes
     assert table.follow(change("u", 1, n=2), change("t")).values() == {1: 3}
 
@@ -837,7 +838,8 @@ def test_split_keys_are_a_problem_until_the_repair_of_the_manual(
 ) -> None:
     now = datetime.now(UTC)  # Among equal times, the higher partition counts, as in a view.
     table.produce(Record(key="a", value='{"id": 1, "n": 1}', partition=0, timestamp_ms=now))
-    table.follow(Record(key="a", value='{"id": 1, "n": 2}', partition=1, timestamp_ms=now))
+    moved = Record(key="a", value='{"id": 1, "n": 2}', partition=1, timestamp_ms=now)
+    assert "keys are in several partitions" in table.follow(moved, status=1).notes
     seen = []
 
     def pause(sink: Sink) -> None:
