@@ -3,7 +3,7 @@
 These rules are for topics without a definition; jobs/sink/ has those for the others.
 A column is never dropped. If the source changes a type, the column takes a kind that holds the old
 and the new values. A kind that was guessed from a value changes a column in only one case: from
-whole numbers to fractions.
+whole numbers to fractions. See open_decimals.py for the numbers that need more digits.
 """
 
 from __future__ import annotations
@@ -133,6 +133,17 @@ class ChangeLayout(NamedTuple):
             if all(field in each.form.guessed for each in changes if field in each.form.kinds)
             if not all(is_of_kind(each.row.get(field), kind) for each in changes if not each.error)
         ]
+
+    def texts_with_numbers(self, changes: Sequence[Change]) -> list[Column]:
+        """Return the undeclared columns of text in which these changes have guessed numbers."""
+        numbers = {
+            field
+            for form in {change.form for change in changes}
+            for field in form.guessed
+            if form.kinds.get(field) in (BIGINT, NUMBER)
+        }
+        texts = (each for each in self.columns if each.kind == TEXT and not each.is_declared)
+        return [column for column in texts if column.field in numbers]
 
     def grown_for_all(
         self,

@@ -196,15 +196,8 @@ class ChangeBuilder:
             self._output.warn(f"{self._output.store.place}: {warning}")
 
     def _warn_of_numbers_in_text(self, changes: list[Change]) -> None:
-        forms = {change.form for change in changes}
-        numbers = {
-            field
-            for form in forms
-            for field in form.guessed
-            if form.kinds.get(field) in (BIGINT, NUMBER) and field not in self._mixed_fields
-        }
-        for column in self._output.changes_layout.columns:
-            if column.field in numbers and column.kind == TEXT and not column.is_declared:
+        for column in self._output.changes_layout.texts_with_numbers(changes):
+            if column.field not in self._mixed_fields:
                 self._output.warn_once(
                     f"{self._output.store.place}: the column {column.name} is text, "
                     "so its numbers are stored as text; for numbers, fill a new table"
@@ -216,9 +209,10 @@ class ChangeBuilder:
         if self.definition is None and self._output.layout.origin is None:
             self._warn_of_numbers_in_text(changes)
             clear_null_words(changes, self._output.changes_layout, self._on_null_word)
-            return self._output.changes_layout.grown_for_all(
+            layout = self._output.changes_layout.grown_for_all(
                 changes, self.table.NAMING, self._warn_of_mixed
             )
+            return self.table.with_exact_numbers(layout, changes, self.stage)
         # Older records lose the fields that the definition lacks.
         layout = self._output.changes_layout
         fields = {column.field for column in layout.columns}
@@ -312,6 +306,8 @@ class ChangeBuilder:
             if change.error is not None and change.record_id not in ahead:
                 if self._output.options.stops_at_bad:
                     problem = f"it is a bad record: {change.error}"
+                elif wrong_guess := self._wrong_guess(change):
+                    problem = wrong_guess
                 else:
                     bad.append(index)
             if problem is not None:
@@ -321,6 +317,26 @@ class ChangeBuilder:
                 raise self.stop_at(change, problem)
         self._buffer(raw, changes, bad)
         return True
+
+    def _wrong_guess(self, change: Change) -> str | None:
+        """Return the advice if a guessed type would turn a value of a plain record into null.
+
+        After a change event, the table is reported as differing instead.
+        """
+        if change.op != PLAIN or not change.misfits:
+            return None
+        wrong = set(change.misfits).intersection(change.form.guessed)
+        for column in self._output.changes_layout.columns:
+            if column.field in wrong and column.kind != TEXT and not column.is_declared:
+                place = (column.field,)
+                as_text = as_option(declaration_of(place, pa.string()))
+                as_before = as_option(declaration_of(place, arrow_type(column.arrow_kind)))
+                return (
+                    f"its value of {column.field} does not fit the type that was guessed from "
+                    f"earlier ones. To keep all values as text, continue with {as_text}. "
+                    f"To store null and a bad record, continue with {as_before}"
+                )
+        return None
 
     def obstacle(self, change: Change) -> str | None:
         problem = obstacle(change, partition_count=len(self._cursor.topic.offsets))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 import shutil
 import warnings
 from collections.abc import Iterator
@@ -128,11 +129,46 @@ def test_a_table_has_the_newest_row_of_each_key(table: Table) -> None:
     assert table.follow(change("c", 8, n=1)).values() == {8: 1}
 
 
+def test_guessed_numbers_keep_all_digits_in_any_order(table: Table) -> None:
+    large = 2**53 + 1
+    rows = [
+        {"id": 0, "fraction_first": 1.5, "long_first": large, "whole": 1, "short": 1},
+        {"id": 1, "fraction_first": large, "long_first": 1.5, "whole": 2**64 + 1, "short": 0.5},
+    ]
+    for row in rows:
+        table.follow(Record(row, key=str(row["id"])))
+    assert [{name: row[name] for name in rows[0]} for row in table.rows()] in (rows, rows[::-1])
+    assert table.values("_unavailable") == {0: None, 1: None}
+    assert type(table.values("short")[1]) is (Decimal if table.form == "postgres" else float)
+
+
+@only_sinks
+@pytest.mark.parametrize(("advice", "kept"), [(0, {0: "1", 1: "many"}), (1, {0: 1, 1: None})])
+def test_a_sink_stops_before_a_word_among_guessed_numbers(
+    table: Table, advice: int, kept: dict[int, Any]
+) -> None:
+    table.follow(Record({"id": 0, "n": 1}, key="0"))
+    table.follow(Record({"id": 1, "n": "many"}, key="1"), status=1)
+    assert table.values() == {0: 1}
+    options = re.findall(r"--types\s+n=\w+", table.notes)
+    assert table.follow(options=options[advice]).values() == kept
+
+
+@only_arrow
+def test_a_new_table_keeps_the_digits_of_guessed_numbers(table: Table) -> None:
+    numbers = {0: 1.5, 1: 2**53 + 1}
+    table.follow(*(Record({"id": key, "n": n}, key=str(key)) for key, n in numbers.items()))
+    assert table.values() == numbers
+    table.follow(Record({"id": 2, "n": 1e-20}, key="2"), Record({"id": 3, "n": "n/a"}, key="3"))
+    assert table.values() == numbers | {2: Decimal("1e-20"), 3: None}
+
+
 @long
 @pytest.mark.soak_except(table="delta")
 def test_a_repeated_snapshot_may_move_a_key_to_a_partition_that_is_read_first(table: Table) -> None:
     table.follow(change("r", 1, n=1))
-    table.follow(change("t", partition=1), change("r", 1, n=3, partition=1))
+    moved = change("r", 1, n=3, partition=1)
+    table.follow(change("t", partition=1), moved, status=1)
     assert "in more than one partition" in table.notes
     assert table.follow(change("u", 1, n=2), change("t")).values() == {1: 3}
 
@@ -802,7 +838,8 @@ def test_split_keys_are_a_problem_until_the_repair_of_the_manual(
 ) -> None:
     now = datetime.now(UTC)  # Among equal times, the higher partition counts, as in a view.
     table.produce(Record(key="a", value='{"id": 1, "n": 1}', partition=0, timestamp_ms=now))
-    table.follow(Record(key="a", value='{"id": 1, "n": 2}', partition=1, timestamp_ms=now))
+    moved = Record(key="a", value='{"id": 1, "n": 2}', partition=1, timestamp_ms=now)
+    assert "keys are in several partitions" in table.follow(moved, status=1).notes
     seen = []
 
     def pause(sink: Sink) -> None:
