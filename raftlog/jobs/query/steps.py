@@ -188,10 +188,6 @@ class ContinuousQuery:
         gaps += self._windows.gaps.values() if self._windows else []
         gaps += [self._lookup_gap] if self._lookup_gap else []
         problems += [in_result(each, result_id) for each in gaps]
-        # A parent differs until its children are captured. Only then can the query read them.
-        tables = self._lookups.tables if self._lookups else ()
-        differing = {table.topic.name for table in tables if table.difference}
-        problems += [each for each in self._query.missing_children if each.subject not in differing]
         awaited = self._view.awaited_table if self._view else None
         notes = [f"it waits for the first record of {awaited}"] if awaited else []
         notes += self._lookups.notes if self._lookups else []
@@ -333,9 +329,11 @@ class ContinuousQuery:
 
     def _check_definition(self, topic: Topic) -> None:
         """The events of a captured table have times, too, whose days depend on a zone."""
-        with suppress(ClientError):  # A stream needs no definition, except for its messages.
-            if definition := self._client.definitions.of(topic.name):
-                self._query.use_definitions({topic.name: definition})
+        definition = None
+        with suppress(ClientError):  # A stream may lack the right to read the definitions.
+            definition = self._client.definitions.of(topic.name)
+        if definition:
+            self._query.use_definitions({topic.name: definition})
 
     def _follow(self) -> None:
         topic = self._find()
