@@ -5,77 +5,77 @@ Chromium clicks through every page, while the cluster works and while a node is 
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
 from typing import Final
 
 import pytest
+from browsing import buttons, complete, inputs, old_state, sessions, unchanged
+from browsing.pages import TIMEOUT_MS, opened_page, press, serving
 from command_line import unique
 from confluent_kafka import Consumer, Producer
-from playwright.sync_api import Page, expect, sync_playwright
-from raftlog_cli.commands.console import listening
+from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.console.page import path_part
 from raftlog.console.server import make_app
-from raftlog.console.serving import make_server
 from raftlog.testing import Cluster
 from tests.browser import CHROMIUM, QUIET, needs_chromium
 from tests.jobs.test_job_runner import in_state
 from tests.jobs.test_requests import Copy
 
-TIMEOUT_MS: Final = 60_000
 MARKUP: Final = "<img src=x onerror=document.title='broken'>"
 
 pytestmark = [pytest.mark.failover, pytest.mark.long, needs_chromium]
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
+    """A test that stops a node must start it again."""
     with Cluster(3) as started:
         yield started
 
 
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    expect.set_options(timeout=TIMEOUT_MS)
+    with sync_playwright() as playwright:
+        launched = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET)
+        yield launched
+        launched.close()
+
+
 @pytest.fixture
 def address(cluster: Cluster) -> Iterator[str]:
-    with listening("127.0.0.1", 0) as listener:
-        server = make_server(make_app(Session(cluster.bootstrap_servers, timeout_s=30)))
-        thread = threading.Thread(target=server.run, args=([listener],))
-        thread.start()
-        yield f"http://localhost:{listener.getsockname()[1]}"
-        server.should_exit = True
-        thread.join()
+    with serving(make_app(Session(cluster.bootstrap_servers, timeout_s=30))) as url:
+        yield url
 
 
 @pytest.fixture
-def page(address: str) -> Iterator[Page]:
-    """A page whose scripts must not fail, and must not be refused."""
-    problems: list[str] = []
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET)
-        opened = browser.new_context(base_url=address).new_page()
-        opened.set_default_timeout(TIMEOUT_MS)
-        opened.on("pageerror", lambda error: problems.append(str(error)))
-        opened.on(
-            "console",
-            lambda message: (
-                problems.append(message.text) if "Content Security Policy" in message.text else None
-            ),
-        )
+def page(browser: Browser, address: str) -> Iterator[Page]:
+    with opened_page(browser, address) as opened:
         yield opened
-        browser.close()
-    assert not problems
 
 
-def press(page: Page, key: str) -> None:
-    """Press a key when the page has been painted. Before that, Chromium drops what is typed."""
-    page.evaluate("new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))")
-    page.keyboard.press(key)
+class TestComplete(complete.Checks): ...
+
+
+class TestUnchanged(unchanged.Checks): ...
+
+
+class TestInputs(inputs.Checks): ...
+
+
+class TestButtons(buttons.Checks): ...
+
+
+class TestSessions(sessions.Checks): ...
+
+
+class TestOldState(old_state.Checks): ...
 
 
 def test_every_page(cluster: Cluster, page: Page) -> None:
-    expect.set_options(timeout=TIMEOUT_MS)
     topic = unique("browser")
     page.goto("/")
     expect(page.locator("figure canvas")).to_have_count(2)
@@ -139,15 +139,17 @@ def test_every_page(cluster: Cluster, page: Page) -> None:
     page.get_by_role("button", name="Set", exact=True).click()
     expect(page.locator("#quotas")).to_contain_text("10.0 MiB/s")
 
-    cluster.kill(next(node for node in cluster.running if node != cluster.active_controller()))
-    page.goto("/")
-    expect(page.locator("#nodes")).to_contain_text("down")
-    expect(page.locator("#state")).to_contain_text("1 down")
-    page.goto(f"/topics/{topic}")
-    expect(page.locator("table.records tbody tr[id]")).to_have_count(2)
-    click_through(page)
-    page.goto(f"/groups/{path_part(group)}")
-    expect(page.locator("#progress")).to_contain_text("empty")
+    with cluster.kill(
+        next(node for node in cluster.running if node != cluster.active_controller())
+    ):
+        page.goto("/")
+        expect(page.locator("#nodes")).to_contain_text("down")
+        expect(page.locator("#state")).to_contain_text("1 down")
+        page.goto(f"/topics/{topic}")
+        expect(page.locator("table.records tbody tr[id]")).to_have_count(2)
+        click_through(page)
+        page.goto(f"/groups/{path_part(group)}")
+        expect(page.locator("#progress")).to_contain_text("empty")
     assert page.title() != "broken"
 
 
@@ -199,7 +201,6 @@ def test_transactions_fit_a_phone(cluster: Cluster, page: Page) -> None:
 
 
 def test_a_stopped_job_is_found_and_continued(cluster: Cluster, page: Page) -> None:
-    expect.set_options(timeout=TIMEOUT_MS)
     copy = Copy("lake", "monday")
     session = Session(cluster.bootstrap_servers, timeout_s=30)
     with Brokers(session) as brokers, copy.running(session):

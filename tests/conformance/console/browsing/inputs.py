@@ -1,0 +1,7 @@
+"""Each input is used as it reads, or refused."""
+
+from __future__ import annotations
+
+
+class Checks:
+    pass

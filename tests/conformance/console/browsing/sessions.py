@@ -1,0 +1,7 @@
+"""A session lasts only as long as its login."""
+
+from __future__ import annotations
+
+
+class Checks:
+    pass
