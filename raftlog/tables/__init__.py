@@ -26,7 +26,7 @@ misspellings.py    finds declared names that are probably misspelt
 origin.py          finds the schema of each key or value
 decoding.py        decodes keys or values into the columns
 guessed.py         keeps the values that a guessed type does not hold
-text_numbers.py    refuses to compare numbers that are held in strings
+text_numbers.py    lets a query compare numbers that are held in strings
 usual_types.py     the type of most values in a column of text or JSON
 late_values.py     reads again if a value after the sample needs another type
 versions.py        refuses a job that would append or count the versions of rows

@@ -372,7 +372,9 @@ class TableClient(RecordAdmin):
             )
             events.warn(f"{topic.name}: the values seem to have a schema, and stay bytes; {fix}")
 
-        of_values = values.decoder(option=wanted.option, is_for_sql=is_for_sql, warn=events.warn)
+        of_values = values.decoder(
+            option=wanted.option, is_for_sql=is_for_sql, is_final=True, warn=events.warn
+        )
         of_keys = keys.decoder(option=option_for_keys(wanted.option), is_for_sql=is_for_sql)
         table = TopicTable(self.session(), topic, values=of_values, keys=of_keys)
         table.value_formats = values.formats

@@ -14,8 +14,9 @@ from raftlog.text.exact_json import text_of
 
 from .decoding import Decoder, Reasons
 from .formats.misfits import Misfit
-from .formats.places import Places, simple_types, type_at, with_type_at
+from .formats.places import Places, simple_types, type_at, values_at, with_type_at
 from .formats.types import JSON, MIXED, Type, is_number
+from .text_numbers import TextNumber
 from .usual_types import UsualType
 
 DECODERS_MAX: Final = 8
@@ -42,10 +43,12 @@ class GuessedColumns:
         guessed: Places,
         usual: Mapping[Place, Type],
         undecided: Places = frozenset(),
+        numbers: Mapping[Place, TextNumber] = {},
     ) -> None:
         """`usual` has the type of most values, for the fields that `kind` has as text or JSON.
 
         The `undecided` fields have had only words such as `n/a`, so a number changes their type.
+        The `numbers` stay strings here, because SQL converts them.
         """
         self._decoder_for = lru_cache(DECODERS_MAX)(decoder_for)
         self._whole_kind = self._kind = kind
@@ -58,6 +61,8 @@ class GuessedColumns:
             place: UsualType.of(each, is_json=type_at(kind, place) == JSON)
             for place, each in usual.items()
         }
+        self.usual_types |= numbers
+        self._numbers = numbers
         # It gets the records with a value that has no column, or that its column can't show.
         self.on_surprise: Callable[[pa.RecordBatch], None] = lambda raw: None
 
@@ -87,7 +92,7 @@ class GuessedColumns:
 
     def _with_usual(self, places: Iterable[Place]) -> Type:
         kind = self._whole_kind
-        for place in places:
+        for place in filter(self._usual.__contains__, places):
             kind = with_type_at(kind, place, self._usual[place])
         return kind
 
@@ -96,6 +101,10 @@ class GuessedColumns:
         checked = self.computed_type
         columns, reasons = self._decoder_for(checked).decode(raw)
         self._note_surprises(raw, reasons)
+        for place, number in self._numbers.items():
+            texts = values_at(columns[checked.get_field_index(place[0])], place[1:])
+            if number.is_used and number.scale_for(texts) > number.scale:
+                self.on_surprise(raw)
 
         # A record reports only its first misfit, so each round may find more of them. The rounds
         # only fill the columns: the reasons are those of the types that the query computes with.

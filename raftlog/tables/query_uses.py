@@ -93,10 +93,7 @@ class ColumnUses:
 
     def __init__(self, topics: Iterable[str]) -> None:
         self._topics = {topic.lower() for topic in topics}
-        # With their starts in the text. These include the results of CASE.
-        self._compared: set[tuple[int | None, Reference]] = set()
-        # The starts of the names that mean a computed result, as after `price::double as price`.
-        self._computed_starts: set[int] = set()
+        self._compared: set[Reference] = set()  # These include the results of CASE.
         self._in_arithmetic: set[str] = set()
         self._has_unnamed = False
         self._qualifiers: set[str] = set()
@@ -120,8 +117,7 @@ class ColumnUses:
 
     def of_table(self, table: str) -> TableUses:
         """Return how the query uses the columns of one table."""
-        references = (each for start, each in self._compared if start not in self._computed_starts)
-        compared = _followed(set(self._names(references, table)), self._choices)
+        compared = _followed(set(self._names(self._compared, table)), self._choices)
         return TableUses(
             compared=compared,
             has_unnamed=self._has_unnamed,
@@ -157,7 +153,6 @@ class ColumnUses:
         self._add_starts(node)
         self._add_shapes(node)
         self._add_compared(list(_sorted_by(node)))
-        self._computed_starts.update(_computed_starts(node))
         self._has_unnamed |= _hides_names(node)
         operands = operands_of(node)
         function = function_of(node)
@@ -178,9 +173,7 @@ class ColumnUses:
             self._add_compared(operands)
 
     def _add_compared(self, expressions: list[Node]) -> None:
-        self._compared.update(
-            (each.get("query_location"), _reference_of(each)) for each in _columns_of(expressions)
-        )
+        self._compared.update(_references_of(expressions))
         self._arguments.update(_shapes_of(expressions))  # JSON would sort as text.
 
     def _add_names(self, node: Node) -> None:
@@ -286,54 +279,6 @@ def _at_position(selected: list[Node], position: int) -> list[Node]:
 
 def _is_star(expression: Node) -> bool:
     return expression.get("class") == "STAR"
-
-
-def _computed_starts(query: Node) -> Iterator[int]:
-    """Yield where a SELECT or one of its WITH names a result of a cast or of arithmetic.
-
-    That is in its ORDER BY, or anywhere if it reads only a subquery or a WITH with that result.
-    """
-    if "select_list" not in query:
-        return
-    own = _computed_names(query)
-    sorted_by = [each for modifier in query["modifiers"] for each in _sorted_by(modifier)]
-    found = [each for each in sorted_by if ".".join(each.get("column_names", ())).lower() in own]
-    selects = [query]
-    named = {}
-    for entry in query["cte_map"]["map"]:
-        selects.append(entry["value"].get("query_node") or entry["value"]["query"]["node"])
-        if not entry["value"]["aliases"]:
-            named[entry["key"].lower()] = selects[-1]
-    for select in selects:
-        source = select.get("from_table") or {}
-        inner = source.get("subquery", {}).get("node")
-        inner = inner or named.get(source.get("table_name", "").lower())
-        if inner is None or inner is select or source.get("column_name_alias"):
-            continue
-        names = _computed_names(inner)
-        parts = [part for key, part in select.items() if key not in ("from_table", "cte_map")]
-        nodes = list(nodes_in(parts)) if names else []
-        if not any("select_list" in each for each in nodes):  # A subquery has its own names.
-            columns = (each for each in nodes if each.get("class") == "COLUMN_REF")
-            found += [each for each in columns if each["column_names"][-1].lower() in names]
-    yield from (each["query_location"] for each in found if "query_location" in each)
-
-
-def _computed_names(query: Node) -> set[str]:
-    """Return the names that a SELECT gives only to casts to another type than text, or numbers."""
-    results: list[tuple[str, Node]] = []
-    for each in query.get("select_list", ()):
-        if _is_star(each) and not each["replace_list"]:
-            return set()  # It may have a column of the same name.
-        results += [(entry["key"], entry["value"]) for entry in each.get("replace_list", ())]
-        results.append((each["alias"] or each.get("column_names", [""])[-1], each))
-    computed: set[str] = set()
-    others = {""}
-    for name, each in results:
-        is_cast = each["class"] == "CAST" and not is_cast_to_text(each)
-        is_computed = is_cast or NUMBER_FUNCTION.fullmatch(function_of(each))
-        (computed if is_computed else others).add(name.lower())
-    return computed - others
 
 
 def _hides_names(node: Node) -> bool:

@@ -62,7 +62,7 @@ from .origin import (
 from .query_uses import name_in_query
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
 from .table import Cut, LatestOffsets, within
-from .text_numbers import NumbersInText
+from .text_numbers import TextNumber
 from .typed_records import TYPES_HEADER, types_in
 
 if TYPE_CHECKING:
@@ -338,11 +338,13 @@ class Survey:
         *,
         option: Callable[[str], str] | None = None,
         is_for_sql: bool = False,
+        is_final: bool = False,
         warn: Callable[[str], None] = lambda text: None,
     ) -> GuessedColumns:
         """Return the decoder for the columns that hold the sample.
 
-        `option` formats a type declaration for the advice in warnings. Raises ClientError.
+        `option` formats a type declaration for the advice in warnings. `is_final` means that a
+        later value with more digits starts the query again. Raises ClientError.
         """
         found = with_fallback(self.fields(), self._superseded_type)
         whole = self.whole()
@@ -379,9 +381,10 @@ class Survey:
         )
 
         kind = self._with_mixed_resolved(kind, option, warn, is_for_sql=is_for_sql)
+        numbers: dict[Place, TextNumber] = {}
         if is_for_sql and option is not None:
             self._warn_of_decimals(kind, option, warn)
-            self.check_numbers_in_strings(kind, option)
+            numbers = self.text_numbers(kind, option, is_open=not is_final)
 
         guessed = self._guessed_places(kind)
         usual = self.usual_types(kind) | with_words
@@ -391,7 +394,12 @@ class Survey:
                 warn(self._several_types(place, effect, option(declaration_of(place, each))))
         of_fields = partial(decoder, is_whole=False, has_fields=has_fields)
         return GuessedColumns(
-            of_fields, kind, guessed=guessed, usual=usual, undecided=self.undecided(kind)
+            of_fields,
+            kind,
+            guessed=guessed,
+            usual=usual,
+            undecided=self.undecided(kind),
+            numbers=numbers,
         )
 
     def undecided(self, kind: Type) -> frozenset[Place]:
@@ -555,7 +563,8 @@ class Survey:
         def guesses() -> object:
             fields = self._declared.over(self.fields())
             usual = self.usual_types(fields) | self._needed_words(fields)
-            return fields, usual, self._plain_numbers.type_of_numbers(())
+            scales = list(map(self._json.text_scale, self._places_of_text_numbers(fields)))
+            return fields, usual, scales, self._plain_numbers.type_of_numbers(())
 
         before = guesses()
         self.add_late(raw)
@@ -567,21 +576,27 @@ class Survey:
             f"so {effect}; choose one, as with {fix}"
         )
 
-    def check_numbers_in_strings(self, kind: Type, option: Callable[[str], str]) -> None:
-        """Raise NumbersInText if the query compares strings that hold numbers.
+    def text_numbers(
+        self, kind: Type, option: Callable[[str], str], *, is_open: bool = False
+    ) -> dict[Place, TextNumber]:
+        """Return the fields of strings that hold numbers, if the query may compare them."""
+        return {
+            place: TextNumber.at(
+                self._topic, place, self._json.text_scale(place), option, is_open=is_open
+            )
+            for place in self._places_of_text_numbers(kind)
+        }
 
-        `produce --csv` sends all numbers as strings, unless their types are declared.
-        """
+    def _places_of_text_numbers(self, kind: Type) -> Iterator[Place]:
         guess = self._json
         for place, each in simple_types(kind):
             is_compared = self._declared.uses.may_compare(name_in_query(place))
             is_text = each in (pa.string(), MIXED) and not covers(self._declared.places, place)
             if not (is_compared and is_text):
                 continue
-            is_named = type_at(self._named, place) != UNKNOWN
-            has_numbers = guess.has_numbers_in_strings(place, is_named=is_named)
-            if has_numbers or (each == MIXED and guess.surplus_of_numbers(place) > 0):
-                raise NumbersInText(self._topic, place, option)
+            has_more_numbers = each == MIXED and guess.surplus_of_numbers(place) > 0
+            if has_more_numbers or guess.has_numbers_in_strings(place):
+                yield place
 
     def _warn_of_misspelt(self, found: Type, warn: Callable[[str], None]) -> None:
         for name, similar in misspellings(self._declared.columns, found):
@@ -639,7 +654,8 @@ class Survey:
         """
         places = [place for place, each in simple_types(kind) if each == MIXED]
         of_schemas = self._declared.over(self.declared()) if places else NO_FIELDS
-        for place in places:
+        converted = set(self._places_of_text_numbers(kind)) if is_for_sql else set()
+        for place in (place for place in places if place not in converted):
             is_guessed = type_at(of_schemas, place) == UNKNOWN
             if is_for_sql and is_guessed and self._json.type_of_numbers(place) == UNKNOWN:
                 effect = "all of them are text"

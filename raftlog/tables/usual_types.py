@@ -57,6 +57,9 @@ class UsualType:
     def stop_tracing(self) -> None:
         self.form = "number" if self.is_json or self.is_compared else "text"
 
+    def check(self) -> None:
+        """Raise InvalidArgument if the converted query must not run."""
+
     def forget_uses(self) -> None:
         self.is_computed = self.form == "number"
         self.is_sorted = self.is_in_result = False
@@ -92,6 +95,11 @@ class UsualType:
     def as_text(self) -> str:
         """SQL for the value `_0` without quotes."""
         return "json_extract_string(_0, '$')" if self.is_json else "_0"
+
+    @property
+    def as_computed(self) -> str:
+        """SQL for the value `_0` where a query computes with it."""
+        return self.as_usual
 
     @property
     def as_usual(self) -> str:

@@ -11,6 +11,10 @@ import pyarrow as pa
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.jobs.query.options import errors_topic_of
+from raftlog.jobs.query.position import Position
+from raftlog.jobs.query.source_types import SourceTypes
+from raftlog.jobs.query.target import Target
 from raftlog.tables.sampling import Survey
 from raftlog.tables.sql.overflow import HELD_BYTES_MAX, held
 from tests.in_process import run_here
@@ -103,42 +107,86 @@ def prices(topic_with: TopicWith) -> str:
     return topic
 
 
-def test_quantities_in_strings_are_not_compared_as_text(prices: str) -> None:
-    error = refusal(f"select max(price) from {prices}")
-    assert "For numbers, give --types price=double" in error
-    assert "for codes or versions, give --types price=string" in error
+def test_quantities_in_strings_are_compared_as_numbers(prices: str) -> None:
+    assert sql(f"select max(price) from {prices}") == ([100], "")
+    assert sql(f"select price from {prices} where id > '1.5' order by id") == (
+        ["100.00", "", "n/a"],
+        "",
+    )
+    assert sql(f"select zip from {prices} where price < 10") == (["01234"], "")
     assert sql(f"select max(price) from {prices}", "--types", "price=string")[0] == ["n/a"]
-    assert sql(f"select max(price) from {prices}", "--types", "price=double")[0] == [100]
-    assert sql(f"select max(try_cast(price as double)) from {prices}") == ([100], "")
+
+
+def test_money_in_strings_is_added_exactly(topic_with: TopicWith) -> None:
+    topic = topic_with(*objects("x", "0.10", "0.20", "12345678901234567.01"))
+    query = f"select sum(x)::varchar from {topic} where x <> '0.2' or x > 0"
+    assert sql(query) == (["12345678901234567.31"], "")
+
+
+def test_a_late_fraction_in_a_string_is_not_rounded(topic_with: TopicWith) -> None:
+    topic = topic_with(*objects("x", "9", "9", "10.125", "9", "9"))
+    assert sql(f"select max(x) from {topic}", "--sample", "2") == ([10.125], "")
+
+
+def test_a_word_among_numbers_in_strings_fails_the_query(topic_with: TopicWith) -> None:
+    topic = topic_with(*objects("x", "9", "9", "free", "10", "10"))
+    error = refusal(f"select max(x) from {topic}", "--sample", "2", status=1)
+    assert '"free" in x' in error
+    assert "use try_cast" in error
+    assert sql(f"select max(try_cast(x as int)) from {topic}")[0] == [10]
+
+
+@pytest.mark.parametrize("texts", [["1.9", "1.10"], ["+4917", "+331"], ["007", "12", "5"]])
+def test_strings_that_may_be_no_quantities_need_a_type(
+    texts: list[str], topic_with: TopicWith
+) -> None:
+    topic = topic_with(*objects("x", *texts))
+    assert "--types x=string" in refusal(f"select max(x) from {topic}")
+    assert sql(f"select *, _offset from {topic} order by _offset") == (texts, "")
+
+
+def test_a_continuous_query_compares_numbers_in_strings(
+    topic_with: TopicWith, admin: Admin
+) -> None:
+    topic = topic_with(*objects("x", "9", "10", "100"))
+    words = (f"select x from {topic} where x > 9", "--into", f"{topic}_2", "--until-end")
+    run_here("sql", *words)
+    admin.produce(topic, objects("x", "9.001", "a", "b", "c", "d", "e", "8", "20"))
+    assert "lacks 5 records" in refusal(*words, status=1)
+    assert sql(f"select x from {topic}_2 order by x")[0] == ["9.001", "10", "20", "100"]
+    assert sql(f'select count(*) from "{errors_topic_of(f"{topic}_2")}"')[0] == [5]
 
 
 def test_a_stored_query_of_numbers_in_strings_says_how_to_continue(
-    prices: str, monkeypatch: pytest.MonkeyPatch
+    topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    words = (f"select id from {prices} where price > '50'", "--into", f"{prices}_2", "--until-end")
-    assert "--types price=double" in refusal(*words)
+    topic = topic_with(*objects("x", "9", "100"))
+    words = (f"select x from {topic} where x > '50'", "--into", f"{topic}_2", "--until-end")
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(Survey, "check_numbers_in_strings", lambda *_: None)
+        earlier_release.setattr(Survey, "text_numbers", lambda *_, **__: {})
+        earlier_release.setattr(SourceTypes.__new__, "__defaults__", (None,))
         run_here("sql", *words)
-    stored = sql(f"select id from {prices}_2")
-    assert "--types price=string --accept-change" in refusal(*words)
-    run_here("sql", *words, "--types", "price=string", "--accept-change")
-    assert sql(f"select id from {prices}_2") == stored
+    admin.produce(topic, objects("x", "8", "200"))
+    assert "start it again, and add --accept-change" in refusal(*words, status=1)
+    run_here("sql", *words, "--accept-change")
+    run_here("sql", *words)
+    assert sql(f"select x from {topic}_2")[0] == ["9", "200"]
 
 
-def test_strings_that_a_query_has_passed_on_are_not_compared_as_text(prices: str) -> None:
-    run_here("sql", f"select price from {prices}", "--into", f"{prices}_2", "--until-end")
-    query = f"select max(price) from {prices}_2"
-    assert "--types price=double" in refusal(query)
-    assert sql(query, "--types", "price=double")[0] == [100]
+def test_strings_that_a_query_has_passed_on_are_numbers(topic_with: TopicWith) -> None:
+    topic = topic_with(*(Record(json.dumps({"x": x}), key=x) for x in ("1000", "2500")))
+    run_here("sql", f"select _key, x from {topic}", "--into", f"{topic}_2", "--until-end")
+    query = f"select count(*) from {topic}_2 where x > '500'"
+    assert sql(query) == ([2], "")
+    assert sql(query, "--latest-rows", f"{topic}_2") == ([2], "")
 
 
 def test_strings_beside_numbers_are_not_compared_as_text(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", "9", "10", "25", 100))
     query = f"select x from {topic} where x > '50'"
-    assert "--types x=double" in refusal(query)
-    assert "--types x=double" in refusal(query, "--into", f"{topic}_2", "--until-end")
-    assert sql(query, "--types", "x=double")[0] == [100]
+    assert sql(query)[0] == ["100"]
+    run_here("sql", query, "--into", f"{topic}_2", "--until-end")
+    assert sql(f"from {topic}_2")[0] == ["100"]
 
 
 @pytest.mark.parametrize(
@@ -148,6 +196,7 @@ def test_strings_beside_numbers_are_not_compared_as_text(topic_with: TopicWith) 
         "select sum(x::int) as x from {} group by _offset order by x desc limit 1",
         "select max(x) from (select * replace (x::int as x) from {})",
         "with a as (select x::int as x from {}), b as (select max(a.x) from a) from b",
+        "select max(a.x) from (select x::int as x from {0}) a join {0} b on true",
         "select n from {} join (values (10)) v(n) on n::varchar = x",
     ],
 )
@@ -158,15 +207,15 @@ def test_a_query_that_compares_no_text_is_not_refused(query: str, topic_with: To
 @pytest.mark.parametrize(
     "query",
     [
-        "select x::int as x from {} where x > '50' order by x",
-        "select x::int as x from {} t order by t.x",
-        "select max(x) from (select x::varchar as x from {})",
+        "select x::int as x from {} where x > '9'",
+        "select x::int as x from {} t order by t.x desc limit 1",
         "select max(x) from (select *, x::int as x from {})",
-        "select (select max(x) from {0}) from (select x::int as x from {0})",
+        "select (select max(x) from {0}) from (select x::int as x from {0}) limit 1",
+        "select max::int from (summarize select x from {})",
     ],
 )
-def test_a_cast_of_the_same_name_hides_no_text(query: str, topic_with: TopicWith) -> None:
-    assert "--types x=double" in refusal(query.format(topic_with(*objects("x", "9", "10"))))
+def test_each_use_of_numbers_in_strings_is_converted(query: str, topic_with: TopicWith) -> None:
+    assert sql(query.format(topic_with(*objects("x", "9", "10")))) == ([10], "")
 
 
 @pytest.mark.usefixtures("cluster")
@@ -176,11 +225,29 @@ def test_a_file_with_short_rows_gets_advice_for_a_query(tmp_path: Path) -> None:
     assert sql(f"select a from read_csv('{path}', null_padding=true)")[0] == [1, 3]
 
 
-def test_latest_rows_are_not_compared_as_text(topic_with: TopicWith) -> None:
+@pytest.mark.parametrize("option", ["--latest", "--latest-rows"])
+def test_the_strings_of_a_table_are_compared_as_numbers(
+    option: str, topic_with: TopicWith, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
     topic = topic_with(*(Record(json.dumps({"x": x}), key=x) for x in ("9", "10")))
-    words = (f"select max(x) m from {topic}", "--latest-rows", topic)
-    assert "--types x=double" in refusal(*words)
-    assert "--types x=double" in refusal(*words, "--into", f"{topic}_2", "--until-end")
+    words = (f"select max(x) m, 'all' k from {topic}", option, topic)
+    assert sql(*words) == ([10], "")
+    view = (*words, "--into", f"{topic}_2", "--key", "k", "--until-end")
+    run_here("sql", *view)
+    assert sql(f"select m from {topic}_2")[0] == [10]
+
+    start = Target.start
+
+    def as_earlier_release(*arguments: Any) -> Position | None:
+        stored = start(*arguments)
+        return stored and stored.with_facts(has_numbers=False)
+
+    admin.produce(topic, [Record(json.dumps({"x": "10.25"}), key="a")])
+    with monkeypatch.context() as patch:
+        patch.setattr(Target, "start", as_earlier_release)
+        assert "start it again, and add --accept-change" in refusal(*view)
+    run_here("sql", *view, "--accept-change")
+    assert sql(f"select m from {topic}_2")[0] == [10.25]
 
 
 def test_codes_of_one_length_sort_as_text(topic_with: TopicWith) -> None:
@@ -265,9 +332,15 @@ def test_mostly_text_stays_text_beside_a_schema(
         "summarize {}",
     ],
 )
-def test_comparing_unnamed_columns_is_noticed(query: str, prices: str, tmp_path: Path) -> None:
+def test_comparing_unnamed_columns_is_noticed(
+    query: str, topic_with: TopicWith, tmp_path: Path
+) -> None:
+    run_here("produce", topic := topic_with(), "--csv", stdin="id,price\n2,100.00\n1,9.50\n")
     (path := tmp_path / "a.csv").write_text(CSV)
-    assert "has numbers in strings" in refusal(query.format(prices))
+    found, warning = sql(query.format(topic))
+    assert not warning
+    if "summarize" not in query:
+        assert found == ([100] if "max" in query else ["1", "2"])
     found, warning = sql(query.format(f"'{path}'"))
     if "columns" in query or "summarize" in query:
         assert "price has cells that are not plain numbers" in warning
@@ -287,7 +360,7 @@ def test_comparing_unnamed_columns_is_noticed(query: str, prices: str, tmp_path:
 )
 def test_a_column_is_followed_through_a_query(query: str, prices: str, tmp_path: Path) -> None:
     (path := tmp_path / "a.csv").write_text(CSV)
-    assert "price has numbers in strings" in refusal(query.format(prices))
+    assert float(sql(query.format(prices))[0][0]) == 100
     assert float(sql(query.format(f"'{path}'"))[0][0]) == 100
 
 
@@ -359,7 +432,7 @@ def test_long_ids_of_a_topic_are_not_blamed_for_another_overflow(topic_with: Top
 
 def test_the_use_of_an_expression_changes_no_type(prices: str, tmp_path: Path) -> None:
     query = f"select case when zip is not null then price end p from {prices} order by p"
-    assert "price has numbers in strings" in refusal(query)
+    assert sql(query)[0][:2] == ["9.50", "100.00"]
     file = file_with(tmp_path, [9, 100, "n/a"])
     assert sql(f"select sqrt(case when x > 10 then x else 0 end) from {file}")[0] == [0, 10, 0]
     assert sql(f"select c::int from (select coalesce(x, 0) c from {file} where x > 10)")[0] == [100]

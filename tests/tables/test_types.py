@@ -91,8 +91,7 @@ def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> Non
         in sql(f"select max(columns('^value')) from {plain}")[1]
     )
     strings = topic_with(*objects("x", "9.50", "100.00", "", "n/a"))
-    refusal = run_here("sql", f"select max(x) from {strings}", status=2)[1]
-    assert "x has numbers in strings" in refusal
+    assert sql(f"select max(x) from {strings}") == ([100], "")
     assert sql(f"select x from {strings} where x = '9.50'") == (["9.50"], "")
     assert sql(f"select max(value) from {plain}", "--types", "value=double") == ([100], "")
     rare = topic_with(*objects("x", None, None, 9.5, None, None))

@@ -36,7 +36,11 @@ def position_to_continue(
     assert target is not None
     is_same = stored is not None and stored.facts.fingerprint == fingerprint
     if stored is not None and (options.accepts_change or not is_same):
-        stored = stored.with_facts(has_meanings=bool(options.latest_rows), has_digits=True)
+        stored = stored.with_facts(
+            has_meanings=bool(options.latest_rows),
+            has_digits=True,
+            has_numbers=bool(options.latest or options.latest_rows),
+        )
     if last_step is None:
         # If the query has written rows, they were deleted with the topic.
         return stored if stored is not None and is_same and not stored.facts.step else None

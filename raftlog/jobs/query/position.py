@@ -50,6 +50,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     key_partitions: int | None = None  # Keys are spread over so many partitions of the target.
     has_meanings: bool = False  # True if it converts captured columns. Earlier releases did not.
     has_digits: bool = False  # True if decimals that meet keep their digits. 0.6.0 rounded them.
+    has_numbers: bool = False  # True if it converts its tables' numbers in strings. 0.8.0 did not.
     is_partial: bool = False  # True while the target of a view has only a part of a step.
 
 

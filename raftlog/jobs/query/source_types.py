@@ -10,7 +10,7 @@ import base64
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 import pyarrow as pa
@@ -35,6 +35,9 @@ TYPES_BYTES_MAX: Final = 3600  # Kafka takes 4,096 bytes of metadata with an off
 CAPTURED_ROWS: Final = ("before", "after")  # The fields of a captured table's events.
 
 
+Scales: TypeAlias = tuple[tuple[Place, int], ...]
+
+
 class Form(NamedTuple):
     """How keys or values are encoded."""
 
@@ -49,6 +52,9 @@ class SourceTypes(NamedTuple):
     undecided: Places  # These fields are strings only because they have had no value.
     # The fields that new records lack, and whose loss is accepted. Earlier releases did not say.
     gone: Places | None
+    # The fields of strings that the query compares as numbers, with their scales. Earlier releases
+    # did not say, and compared them as text.
+    numbers: Scales | None = ()
 
     @classmethod
     def of(cls, text: str) -> SourceTypes:
@@ -60,11 +66,17 @@ class SourceTypes(NamedTuple):
             msgspec.json.decode(schema.metadata[b"forms"], type=dict[str, Form]),
             msgspec.json.decode(schema.metadata.get(b"undecided", b"[]"), type=Places),
             msgspec.json.decode(schema.metadata.get(b"gone", b"null"), type=Places | None),
+            msgspec.json.decode(schema.metadata.get(b"numbers", b"null"), type=Scales | None),
         )
 
     @property
     def text(self) -> str:
-        facts = {"forms": self.forms, "undecided": self.undecided, "gone": self.gone}
+        facts = {
+            "forms": self.forms,
+            "undecided": self.undecided,
+            "gone": self.gone,
+            "numbers": self.numbers,
+        }
         metadata = {name: msgspec.json.encode(each, order="sorted") for name, each in facts.items()}
         schema = pa.schema([pa.field(KEY, self.key), *self.fields], metadata)
         return base64.b64encode(zlib.compress(schema.serialize(), 9)).decode()

@@ -305,6 +305,7 @@ class ContinuousQuery:
                     run=secrets.token_hex(4),
                     has_meanings=bool(options.latest_rows),
                     has_digits=True,
+                    has_numbers=bool(self._query.tables),
                 )
                 topic = self._client.find(topic.name)  # Retention may have gone on meanwhile.
                 starts = {number: each.start for number, each in self._wanted(topic).items()}

@@ -168,6 +168,7 @@ class View:
             caught_up_ms=None,
             has_meanings=bool(self._options.latest_rows),
             has_digits=True,
+            has_numbers=True,
         )
         others = {name: self._committed.get(name, {}) for name in self._query.tables[1:]}
         # Until the first result is whole, all records count as lag.

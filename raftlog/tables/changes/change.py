@@ -26,6 +26,7 @@ class Form:
 
     kinds: Mapping[str, str] = field(default_factory=dict)
     guessed: frozenset[str] = frozenset()
+    named: frozenset[str] = frozenset()  # These have their kinds from the header of types.
 
 
 NO_FORM: Final = Form()
@@ -176,8 +177,11 @@ def _completed_by(change: Change, earlier: Change) -> Change:
 
 
 def guessed_fields(changes: Iterable[Change]) -> set[str]:
-    """Return the fields whose kinds are known only from their values."""
-    return {name for form in {each.form for each in changes} for name in form.guessed}
+    """Return the fields whose strings may hold numbers, since no schema or user says otherwise.
+
+    A header of types proves nothing, because a query names `string` for all strings it passes on.
+    """
+    return {name for form in {each.form for each in changes} for name in form.guessed | form.named}
 
 
 def unavailable_warning(place: str) -> str:

@@ -429,7 +429,8 @@ class ChangeParser:
             if convert is not None:
                 conversions.append((name, convert))
             kinds[name] = kind
-        form = Form(kinds, frozenset(guessed - self._declared.keys()))
+        declared = self._declared.keys()
+        form = Form(kinds, frozenset(guessed - declared), frozenset(named.keys() - declared))
         return Plan(form, tuple(conversions), suspects)
 
 

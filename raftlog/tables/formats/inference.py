@@ -38,6 +38,7 @@ from .types import (
 
 # Only this many strings of each batch are checked for being numbers.
 VOTERS_MAX: Final = 100
+LEADING_ZERO: Final = re.compile("0[0-9]")
 
 
 class Guess:
@@ -66,7 +67,8 @@ class Guess:
         self._number_votes = 0  # The strings that are numbers, minus the other strings.
         self._voter_lengths: set[int] = set()
         self._has_leading_zero = False
-        self._may_be_codes = True  # All strings are four or more digits.
+        self._text_scale = 0  # The longest fraction of the numbers in strings.
+        self._may_be_other = False  # Some of them look like versions or telephone numbers.
 
     def add(self, values: Sequence[Any]) -> None:
         """Add values that `exact_json.loads` has returned."""
@@ -123,9 +125,9 @@ class Guess:
                 break
         voters = [text for text in texts[:VOTERS_MAX] if not is_null_word(text)]
         self._voter_lengths.update(map(len, voters))
-        self._has_leading_zero |= any(re.match("0[0-9]", text) for text in voters)
-        self._may_be_codes &= all(re.fullmatch("[0-9]{4,}", text) for text in voters)
-        self._number_votes += sum(1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in voters)
+        if self._votes is self._forms:
+            self._number_votes += sum(1 if PLAIN_NUMBER.fullmatch(text) else -1 for text in voters)
+        self._add_spellings(set(texts if self._number_votes > 0 else voters))
         self._is_date = self._is_date and all(map(DATE.fullmatch, texts))
         if not self._is_time or not TIME.fullmatch(texts[0]):
             self._is_time = False
@@ -136,6 +138,21 @@ class Guess:
         self._has_nanoseconds |= any(
             time and (time["fraction"] or "")[6:].strip("0") for time in times
         )
+
+    def _add_spellings(self, texts: set[str]) -> None:
+        """Note what tells quantities from codes, versions and telephone numbers."""
+        self._has_leading_zero |= any(map(LEADING_ZERO.match, texts))
+        fractions = defaultdict(set)
+        for text in filter(PLAIN_NUMBER.fullmatch, texts):
+            whole, _, fraction = text.partition(".")
+            self._may_be_other |= text[0] == "+" or "e" in text.lower()
+            if fraction:
+                fractions[whole].add(fraction)
+                self._text_scale = max(self._text_scale, len(fraction))
+        # As a version, 1.10 is above 1.9. Whole numbers beside them suggest quantities.
+        for alike in () if any(map(str.isdecimal, texts)) else fractions.values():
+            shortest = min(map(len, alike))
+            self._may_be_other |= any(len(each) > shortest and each[-1] == "0" for each in alike)
 
     def _add_objects(self, objects: Sequence[dict[str, Any]]) -> None:
         names = [
@@ -225,15 +242,18 @@ class Guess:
         """True if a field has values of more than one of JSON's types."""
         return len({int if form is Raw else form for form in self._at(place)._forms}) > 1
 
-    def has_numbers_in_strings(self, place: Place, *, is_named: bool = False) -> bool:
-        """True if most strings of a field are numbers, and not codes such as `01234`.
-
-        If a header of types names the field, years and codes such as `80331` need no zero. It
-        proves no more, because a query names `string` for all strings that it passes on.
-        """
+    def has_numbers_in_strings(self, place: Place) -> bool:
+        """True if most strings of a field are numbers, and not codes such as `01234`."""
         guess = self._at(place)
-        are_codes = guess._has_leading_zero or (is_named and guess._may_be_codes)
-        return guess._number_votes > 0 and not (are_codes and len(guess._voter_lengths) == 1)
+        are_codes = guess._has_leading_zero and len(guess._voter_lengths) == 1
+        return guess._number_votes > 0 and not are_codes
+
+    def text_scale(self, place: Place) -> int | None:
+        """Return the scale for the numbers in a field's strings, or None if they may be codes."""
+        guess = self._at(place)
+        if guess._has_leading_zero or guess._may_be_other:
+            return None
+        return max(guess._text_scale, guess._scale)
 
     def surplus_of_numbers(self, place: Place) -> int:
         """Return how many more values of a field are numbers than anything else."""

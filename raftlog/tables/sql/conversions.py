@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from raftlog.records.schemas.declared_types import ITEM
 
+from ..formats.simple_values import PLAIN_NUMBER
 from ..query_uses import (
     BY_SECOND_ARGUMENT,
     BY_SIZE,
@@ -122,6 +123,8 @@ class Conversions:
 
         operands = operands_of(node) or list(expressions_in(node))
         if kind in LOGICAL or (BY_SIZE.fullmatch(kind) and not any(map(_is_text, operands))):
+            if kind not in LOGICAL:
+                self._unquote_numbers(operands, scope)
             for operand in operands:
                 self.compute(operand, scope)
             return {}
@@ -140,6 +143,14 @@ class Conversions:
         else:
             raise Untraceable(*found)
         return {}
+
+    def _unquote_numbers(self, operands: list[Node], scope: Scope) -> None:
+        """DuckDB would round the string in `price > '9.5'` to the type of the converted column."""
+        columns = (each for each in operands if each["class"] == "COLUMN_REF")
+        if any(is_mixed(scope.resolve(each["column_names"])) for each in columns):
+            for operand in operands:
+                if PLAIN_NUMBER.fullmatch(text := constant_of(operand, "STRING") or ""):
+                    self._trees.replace(operand, text)
 
     def compute(self, node: Node, scope: Scope) -> None:
         """Edit an expression whose value must be a number or a boolean."""
@@ -167,7 +178,7 @@ class Conversions:
     def _to_usual(self, node: Node, usual: Usual) -> None:
         if usual:
             _mark_computed(usual)
-            self._trees.wrap(node, _type_of(usual).as_usual)
+            self._trees.wrap(node, _type_of(usual).as_computed)
 
     def _to_text(self, node: Node, usual: Usual) -> None:
         if usual:

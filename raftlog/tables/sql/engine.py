@@ -49,7 +49,7 @@ from ..query_thread import QueryThread
 from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..scan import count_of
 from ..table import Cut, Misfits, TopicTable, progress_of
-from ..text_numbers import NumbersInText
+from ..text_numbers import NumbersInText, TextNumber
 from ..usual_types import respelled
 from . import text as sql_text
 from .captured.queries import Captured
@@ -400,7 +400,7 @@ def _prepare(
         scans.operands.choose(name, dataset.table.computed_schema, tables.uses, widened)
         _check_text(dataset.table, tables.uses.of_table(name), wanted[name], scans.warn)
         for place, usual in dataset.table.usual_types.items():
-            if usual.is_in_result and request.is_saved:
+            if usual.is_in_result and request.is_saved and not isinstance(usual, TextNumber):
                 scans.warn(f"{name}: {usual.warning_for_copy(place, wanted[name].option)}")
     return text
 
@@ -430,20 +430,34 @@ def _register(
     columns = register_views(database, views)
     for dataset in topics:
         table = dataset.table = dataset.table.narrowed()
-        database.register(table.topic.name, dataset)
+        database.register(table.topic.name, _with_numbers(database, dataset))
         columns[table.topic.name.lower()] = columns_of(table.schema.names, table.usual_types)
     return columns
+
+
+def _with_numbers(database: Any, dataset: TopicDataset) -> Any:
+    """Convert the columns of numbers in strings that need one type in the whole query."""
+    replaced = []
+    for (name, *inner), usual in dataset.table.usual_types.items():
+        if isinstance(usual, TextNumber) and usual.form == "number" and not inner:
+            usual.may_narrow = True
+            column = sql_text.quoted_name(name)
+            replaced.append(f"{usual.number_of(column)} as {column}")
+    if not replaced:
+        return dataset
+    return database.from_arrow(dataset).project(f"* replace ({', '.join(replaced)})")
 
 
 def _check_text(
     table: TopicTable, uses: TableUses, wanted: Wanted, warn: Callable[[str], None]
 ) -> None:
-    """Refuse numbers in text that the query compares without a conversion. Warn if it may."""
+    """Refuse numbers that stay text although the query compares them. Warn if it may."""
     for place, usual in table.usual_types.items():
-        is_converted = usual.is_computed or usual.is_sorted or usual.is_json
-        if not is_converted and name_in_query(place) in uses.compared:
+        if isinstance(usual, TextNumber):  # It has refused the query if it had to.
+            continue
+        if usual.form == "text" and name_in_query(place) in uses.compared:
             raise NumbersInText(table.topic.name, place, wanted.option)
-        if usual.form == "text" or (not is_converted and uses.may_compare(name_in_query(place))):
+        if usual.form == "text":
             fix = wanted.option(declaration_of(place, pa.float64()))
             warn(
                 f"{table.topic.name}: {text_of_place(place)} is text, "

@@ -269,6 +269,8 @@ def _with_usual_types(
             if not fall_back(fields):
                 raise failures[0] from None
         else:
+            for usual in fields:
+                usual.check()
             return converted
 
 
