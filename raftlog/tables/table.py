@@ -10,6 +10,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from raftlog.client.errors import ClientError
 from raftlog.client.progress import OnProgress, Progress
 from raftlog.client.session import Session
 from raftlog.records.record_reader.reader import Events
@@ -253,7 +254,7 @@ class LatestOffsets:
         return within(raw.filter(is_last), self.cut)
 
     def chunks(self, chunks: Iterable[Chunk], topic: str, events: Events) -> Iterator[Chunk]:
-        """Select from a later pass, and warn if compaction has removed a last record meanwhile."""
+        """Select from a later pass, or raise ClientError if a last record is gone meanwhile."""
         missing = self.key_count
         split_keys = SplitKeys(self._last)
         for raw, offsets in chunks:
@@ -265,7 +266,7 @@ class LatestOffsets:
         if warning := split_keys.warning(topic):
             events.warn(warning)
         if missing:
-            events.warn(
+            raise ClientError(
                 f"{topic}: {missing:,} keys are missing, because compaction "
                 "has replaced their records with newer ones meanwhile; read again"
             )
