@@ -22,7 +22,7 @@ from raftlog.jobs.runtime.logged import LogOnly
 from raftlog.jobs.runtime.retries import pause
 from raftlog.jobs.runtime.work import Obstacle
 from raftlog.records.captured.definitions import Definition
-from raftlog.records.schemas.declared_types import Place
+from raftlog.records.schemas.declared_types import Place, text_of_place
 from raftlog.tables.changes.meanings import Meanings
 from raftlog.tables.changes.open_decimals import doubles_warning
 from raftlog.tables.columns import KEY, OF_RECORD, OFFSET, PARTITION, TIMESTAMP, TOMBSTONE, distinct
@@ -49,6 +49,7 @@ from raftlog.tables.sql.tables import (
     topics_named,
     views_of_files,
 )
+from raftlog.tables.text_numbers import TextNumber
 from raftlog.tables.usual_types import UsualType
 from raftlog.text.shell import shell_command
 
@@ -130,6 +131,7 @@ class Query:
         # The warnings of another meaning. They hold until the next `bind`, so reports keep them.
         self.notes: dict[str, None] = {}
         self._warn_once = cache(warn)
+        self._way_to_numbers: str | None = None  # Set if it has compared its tables' as text.
         self._captured = Captured({}, self._note, after_edit=options.after_edit)
         self._tokens = [each for each in sql_text.tokens_of(options.text) if each.text != ";"]
         self._names = {token.name.lower() for token in self._tokens}
@@ -390,6 +392,7 @@ class Query:
         """Keep the results of a query that an earlier release has stored."""
         edit = "edit the query" if self._options.decisions.job else "start it again"
         way = f"to correct them, {edit}{self._options.after_edit}"
+        self._way_to_numbers = way if stored and not stored.facts.has_numbers else None
         captured = self._captured._replace(
             way_to_convert=way if stored and not stored.facts.has_meanings else None,
             way_to_widen=way if stored and not stored.facts.has_digits else None,
@@ -406,6 +409,16 @@ class Query:
             for place, usual in usual_types.items():
                 if usual.is_computed and place in self._captured.meanings.get(table, ()):
                     self._captured.warn(doubles_warning(table, place[0]))
+
+    def _check_numbers(self) -> None:
+        """Refuse to give other results than an earlier release did for numbers in strings."""
+        for table in self._table_rows if self._way_to_numbers else ():
+            for place, usual in self._usual_types[table].items():
+                if isinstance(usual, TextNumber) and usual.is_used:
+                    raise InvalidArgument(
+                        f"the query has compared the numbers in {text_of_place(place)} of {table} "
+                        f"as text; {self._way_to_numbers}"
+                    )
 
     def _load_files(self) -> None:
         with tempfile.TemporaryDirectory(dir=self._folder) as folder:
@@ -438,12 +451,18 @@ class Query:
             database.execute(f"create or replace table {view.schema}_rows as {view.query}")
         return [view._replace(query=f"from {view.schema}_rows") for view in views]
 
-    def bind(self, columns: pa.Schema) -> None:
-        """Check the query with these columns of the topic, and set the `schema` of its rows."""
+    def bind(self, columns: pa.Schema, numbers: Mapping[Place, UsualType] | None = None) -> None:
+        """Check the query with these columns of the topic, and set the `schema` of its rows.
+
+        `numbers` are the stream's fields of numbers in strings. They hold for later calls too.
+        """
+        if numbers is not None:
+            self._usual_types[self.topic] = numbers
+        of_stream = self._usual_types.get(self.topic, {})
 
         def register() -> dict[str, list[Column]]:
             self._database.register(self.topic, empty_table(columns))
-            of_topic = {self.topic.lower(): columns_of(columns.names, {})}
+            of_topic = {self.topic.lower(): columns_of(columns.names, of_stream)}
             of_tables = {
                 name.lower(): columns_of(rows.column_names, self._usual_types[name])
                 for name, rows in self._table_rows.items()
@@ -463,6 +482,7 @@ class Query:
                 may_bind=True,
             )
             self._warn_of_doubles()
+            self._check_numbers()
             for name in self._written_columns:
                 if self._options.target and syntax.defines(self._tables.nodes, name):
                     self._text = with_own_column(self._database, self._text, name)

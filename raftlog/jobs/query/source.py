@@ -31,6 +31,7 @@ from raftlog.tables.query_uses import name_in_query
 from raftlog.tables.sampling import sample_of
 from raftlog.tables.scan import Scanner, Topic
 from raftlog.tables.table import TopicTable
+from raftlog.tables.text_numbers import TextNumber
 
 from .options import Options
 from .output import Reasons
@@ -88,12 +89,14 @@ class Source:
             for each in self._table.schema
             if query.may_use(each.name) or each.name in (PARTITION, OFFSET)
         )
-        query.bind(self.schema)
+        self._stored_numbers = self.types.numbers
+        self._numbers = self._text_numbers()
+        query.bind(self.schema, self._numbers)
+        self._keep_numbers()
         fields = self.types.fields
         self._uses = Uses(query, self.schema)
         self._skips = self._uses.skips(fields)
         self._open_table()
-        self._check_strings()
         self._check_mixed_text()
         self.chunk_limits = self._table.rows_max, self._table.part_bytes
 
@@ -130,7 +133,8 @@ class Source:
     def _check_mixed_text(self) -> None:
         """Refuse to compare text that has had other values. Later ones may all be numbers."""
         for place, kind in simple_types(self.types.fields):
-            is_guessed_text = kind == MIXED and not covers(self._declared.places, place)
+            is_text = kind == MIXED and place not in self._numbers
+            is_guessed_text = is_text and not covers(self._declared.places, place)
             if is_guessed_text and self._query.wanted.uses.may_compare(name_in_query(place)):
                 as_numbers = self._advice(declaration_of(place, pa.float64()))
                 as_text = self._advice(declaration_of(place, pa.string()))
@@ -140,21 +144,54 @@ class Source:
                     f"For numbers, give {as_numbers}; for text, give {as_text}"
                 )
 
-    def _check_strings(self) -> None:
-        """Raise NumbersInText. The stored types do not tell whether strings hold numbers."""
+    def _text_numbers(self) -> dict[Place, TextNumber]:
+        """Return the fields of numbers in strings: the stored ones, and those of a new sample."""
         fields = self.types.fields
         uses = self._query.wanted.uses
-        strings = (place for place, kind in simple_types(fields) if kind in (pa.string(), MIXED))
-        if self.is_text or not any(uses.may_compare(name_in_query(place)) for place in strings):
-            return
+        strings = {place for place, kind in simple_types(fields) if kind in (pa.string(), MIXED)}
+        stored = {
+            place: TextNumber.at(self._topic.name, place, scale, self._advice)
+            for place, scale in self.types.numbers or ()
+            if place in strings
+        }
+        others = map(name_in_query, strings - stored.keys())
+        if self.is_text or not any(map(uses.may_compare, others)):
+            return stored
         topic = self._client.find(self._topic.name)
         _, values = self._client.surveys(topic, self._readable_registry, is_named=False)
         values.declare(self._declared)
         with closing(Scanner(self._client.session(), topic, Events())) as scanner:
             for raw in sample_of(scanner, topic.offsets, self._options.sample):
                 values.add(raw)
-        if not values.has_schemas:
-            values.check_numbers_in_strings(fields, self._advice)
+        return stored if values.has_schemas else values.text_numbers(fields, self._advice) | stored
+
+    def _keep_numbers(self) -> None:
+        """Note the fields that the bound query converts. A stored query needs consent for that."""
+        self._numbers = {place: each for place, each in self._numbers.items() if each.is_used}
+        if not self._numbers:
+            return
+        if self.types.numbers is None and self._options.target:
+            names = ", ".join(sorted(map(text_of_place, self._numbers)))
+            as_text = self._advice(declaration_of(min(self._numbers), pa.string()))
+            stop = PossibleLoss(
+                f"the query has compared the numbers in {names} as text. To compare them as "
+                f"numbers in further records, start it again{self._options.after_edit}. "
+                f"For text, give {as_text}"
+            )
+            event = event_of(str(self._topic.id), self._query.fingerprint, "numbers", names)
+            self._options.require(Incident(event, question="change"), stop)
+        scales = sorted((place, each.scale) for place, each in self._numbers.items())
+        self.types = self.types._replace(numbers=tuple(scales))
+
+    def _check_scales(self, rows: pa.RecordBatch) -> None:
+        """Raise Widened if the numbers in strings need other scales than the stored ones."""
+        index_of = self.types.fields.get_field_index
+        scales = tuple(
+            (at, each.scale_for(values_at(rows[index_of(at[0])], at[1:])))
+            for at, each in sorted(self._numbers.items())
+        )
+        if scales and scales != self._stored_numbers:
+            raise Widened(self.types._replace(numbers=scales))
 
     def _open_table(self) -> None:
         self._keys = self._decoder("key", self.types)
@@ -210,6 +247,7 @@ class Source:
         self._check_gone((name,) for name in dropped)
         if len(surprising := self._surprising(raw, rows)):
             self._learn(surprising)
+        self._check_scales(rows)
         if self.types.gone is None and len(raw):
             raise Widened(self.types._replace(gone=frozenset()))  # Any further loss is new.
 

@@ -51,7 +51,7 @@ from raftlog.tables.late_values import ReadAgain
 from raftlog.tables.query_uses import name_in_query
 from raftlog.tables.scan import Topic
 from raftlog.tables.table import TopicTable
-from raftlog.tables.text_numbers import NumbersInText, check_columns
+from raftlog.tables.text_numbers import NumbersInText, TextNumber, text_numbers_of
 from raftlog.tables.unpacking import unpack
 from raftlog.tables.usual_types import UsualType
 
@@ -228,6 +228,7 @@ class ChangedRows(TableRows):
         self._parser.rename(definition.renamed_fields if definition else {})
         columns = columns_of(definition) if definition else ()
         self._definition = definition
+        self._numbers: Mapping[Place, TextNumber] = {}
         self._defined = {column.field for column in columns}
         self._layout = ChangeLayout(is_upsert=True, columns=columns).declaring(declared, Naming())
         self._unused = {each.field for each in self._layout.columns if not self._may_use(each.name)}
@@ -306,7 +307,10 @@ class ChangedRows(TableRows):
         errors = pa.array([change.error for change in changes], pa.string())
         rows = table_of(changes, layout).append_column(ERROR, errors)
         if self._definition is None and not len(self.rows):
-            check_columns(self._topic.name, rows, guessed_fields(changes), self._wanted)
+            self._numbers = text_numbers_of(
+                self._topic.name, rows, guessed_fields(changes), self._wanted, is_open=True
+            )
+        self.usual_types = {**self.usual_types, **self._numbers}
         ids = _ids((each.partition, each.key) for each in changes)
         self._replace(_ids(removed).unique(), rows, ids)
 
@@ -323,7 +327,8 @@ class ChangedRows(TableRows):
         clear_null_words(changes, self._layout, self._on_null_word, is_needed=is_needed)
         layout = self._layout.grown(changes, Naming())
         for column in layout.texts_with_numbers(changes):
-            if self._wanted.uses.may_compare(name_in_query((column.name,))):
+            place = (column.name,)
+            if place not in self._numbers and self._wanted.uses.may_compare(name_in_query(place)):
                 raise NumbersInText(self._topic.name, (column.field,), self._advice)
         narrow = too_narrow(layout, changes)
         self._layout = layout.replacing({each: widened(each, narrow[each]) for each in narrow})
@@ -336,7 +341,7 @@ class ChangedRows(TableRows):
         )
         self.usual_types = {
             (each.name,): UsualType("double") for each in used if each.arrow_kind == NUMERIC_TEXT
-        }
+        } | dict(self._numbers)
         return layout._replace(columns=used)
 
     def _advice(self, declaration: str) -> str:

@@ -23,7 +23,7 @@ from ..guessed import left_out
 from ..query_uses import name_in_query
 from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
 from ..table import Cut, TopicTable, within
-from ..text_numbers import check_columns
+from ..text_numbers import TextNumber, text_numbers_of
 from ..usual_types import UsualType
 from .arrow_rows import convert_rows, table_of
 from .captured import by_field, checked_definition, columns_of, has_whole_snapshot
@@ -86,7 +86,8 @@ class LatestRows(TopicTable):
                 self._add(changes)
         self._rows = self._table(events, wanted)
         self.schema = self._rows.schema
-        check_columns(topic.name, self._rows, guessed_fields(self._net.rows.values()), wanted)
+        guessed = guessed_fields(self._net.rows.values())
+        self._usual_types |= text_numbers_of(topic.name, self._rows, guessed, wanted)
         del self._net, self._errors
 
     def _needed_offsets(self, cut: Cut) -> Offsets:
@@ -227,7 +228,7 @@ class LatestRows(TopicTable):
 
     def narrowed(self) -> TopicTable:
         for (name,), usual in self._usual_types.items():
-            if usual.form == "number":
+            if usual.form == "number" and not isinstance(usual, TextNumber):
                 index = self.schema.get_field_index(name)
                 self._rows = self._rows.set_column(index, name, self._narrow_rows[name])
         self.schema = self._rows.schema
@@ -248,7 +249,7 @@ class LatestRows(TopicTable):
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
         rows = self._rows
         for (name,), usual in self._usual_types.items():
-            if usual.is_computed and not usual.is_json:
+            if usual.is_computed and usual.name == "double" and not usual.is_json:
                 events.warn(doubles_warning(self.topic.name, name))
         if any(usual.is_computed for usual in self._usual_types.values()):
             rows = rows.drop_columns(ERROR).append_column(ERROR, self._narrow_rows[ERROR])
