@@ -15,6 +15,7 @@ The pages:
     layout/, static/   the shared templates; styles and scripts
     page.py            renders templates, reads forms and builds links
     lists.py           searches, sorts and paginates long lists
+    typed_times.py     reads a time from a form, in UTC
     access.py          what the pages about users, ACLs and quotas share
     map/               the boxes of the pipeline's map, their rates and their problems
 Records:
@@ -26,6 +27,7 @@ Records:
     decoding.py        decodes records that have a schema
     differences.py     compares two versions of a schema
     record_form.py     converts a record to the fields of a form, and back
+    csv_files.py       the byte order mark of all CSV downloads
     damage.py          damaged partitions, and the records that a page has skipped
 Figures:
     rates.py, lags.py  write rates and consumer lag over time

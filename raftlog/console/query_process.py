@@ -28,6 +28,7 @@ from raftlog.tables.rows import texts_of
 from raftlog.tables.sql.engine import OutOfMemory, query
 from raftlog.text.display import size_text
 
+from .csv_files import marked
 from .markup import cut
 from .queries import Job, Result, ResultColumn, too_large
 
@@ -122,8 +123,7 @@ def csv_of(reader: pa.RecordBatchReader, size_bytes_max: int) -> bytes:
                     f"the file would have more than {size_text(size_bytes_max)}; "
                     "add a limit, or save the result with `raftlog sql` and its option --output"
                 )
-    # Excel needs the byte order mark to read UTF-8. Some programs keep it, so ASCII gets none.
-    return bytes(content) if content.isascii() else "\N{BOM}".encode() + content
+    return marked(bytes(content))
 
 
 def csv_cells(column: pa.Array) -> list[str]:

@@ -89,10 +89,12 @@ class _Preparer:
     def __init__(
         self,
         *,
+        times_ms: range | None,
         is_wanted: Callable[[Consumed], bool] | None,
         decode: Callable[[Consumed], Consumed] | None,
         shorten: Callable[[Consumed], Consumed] | None,
     ) -> None:
+        self._times_ms = times_ms
         self._is_wanted = is_wanted
         self._decode = decode
         self._shorten = shorten
@@ -100,6 +102,11 @@ class _Preparer:
 
     def prepare(self, record: Consumed) -> Consumed | None:
         """Return the record as the page keeps it, or None if the filter rejects it."""
+        if self._times_ms is not None and (
+            record.timestamp_ms is None or record.timestamp_ms not in self._times_ms
+        ):
+            return None
+
         # A filter and a page of whole records need every record decoded.
         may_skip_decoding = self._is_wanted is None and self._shorten is not None
         if may_skip_decoding and self._decoding_s > DECODING_S_MAX:
@@ -120,6 +127,7 @@ def read_page(
     *,
     count: int,
     is_newest_first: bool,
+    times_ms: range | None = None,
     is_wanted: Callable[[Consumed], bool] | None = None,
     decode: Callable[[Consumed], Consumed] | None = None,
     shorten: Callable[[Consumed], Consumed] | None = None,
@@ -127,7 +135,7 @@ def read_page(
     on_skipped: Callable[[Skipped], object] | None = None,
     seconds: float,
 ) -> Found:
-    """Read the first `count` wanted records within `bounds`.
+    """Read the first `count` wanted records within `bounds` whose timestamps are in `times_ms`.
 
     After `seconds`, it returns what it has found. `decode` converts a record before the filter sees
     it. `shorten` converts it before it is kept, because large records would fill the memory. With
@@ -143,7 +151,9 @@ def read_page(
     searched = 0
     page_bytes = 0
     step_max = STEP_MAX
-    prepare = _Preparer(is_wanted=is_wanted, decode=decode, shorten=shorten).prepare
+    prepare = _Preparer(
+        times_ms=times_ms, is_wanted=is_wanted, decode=decode, shorten=shorten
+    ).prepare
 
     with Brokers(session) as brokers:
         while len(records) < count and page_bytes < PAGE_BYTES_MAX:

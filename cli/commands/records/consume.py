@@ -129,7 +129,8 @@ def consume(
             metavar="CONDITION",
             help=(
                 "Only records whose JSON value has such a field: user.id=7, status!=paid, "
-                "'amount>400'; also >=, < and <=. Can be repeated."
+                "'amount>400'; also >=, < and <=. Join conditions with 'and' or 'or', and put a "
+                "value with such a word in quotes. Can be repeated."
             ),
         ),
     ] = None,

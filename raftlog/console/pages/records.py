@@ -1,7 +1,8 @@
 """The list of a topic's records, and their export.
 
-A page has the newest or oldest records, or those from a time or an offset on. It can have a filter.
-The URL has all choices, so it can be shared: `/topics/orders?from=-10m&where=customer.id=7`.
+A page has the newest or oldest records, or those from a time or an offset on. It can have an end
+time and filters. The URL has all choices, so it can be shared:
+`/topics/orders?from=-10m&where=customer.id=7`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,6 @@ from raftlog.admin.queries.offsets import OffsetChoice, bounds_of, choose_offset
 from raftlog.admin.queries.partitions import Choice, choose_partitions, parse_numbers
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
-from raftlog.client.time_arguments import parse_timestamp
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.results import has_versions
 from raftlog.records.batch_fetcher.single_fetch import Skipped
@@ -31,7 +31,9 @@ from raftlog.records.record_reader.reader import Events
 from raftlog.records.text.csv_output import CSV_HEADER, csv_record
 from raftlog.records.text.output_formats import json_line
 from raftlog.records.text.record_types import Consumed
+from raftlog.text.times import TIMESTAMP_MS_MAX
 
+from ..csv_files import marked_stream
 from ..damage import notes_on
 from ..decoding import decoder_of, marks_of
 from ..fields import (
@@ -46,8 +48,9 @@ from ..fields import (
 )
 from ..odd import odd_records
 from ..page import cluster_of, if_possible, linked, render_aside
-from ..reading import Found, decode_offsets, encode_offsets, read_page
+from ..reading import Found, decode_offsets, encode_offsets, read_page, size_of
 from ..rows import Rows
+from ..typed_times import parse_typed_time
 
 RECORDS_PER_PAGE: Final = 50
 # After this time, the page shows what was found and a link to continue.
@@ -60,18 +63,23 @@ OLDEST: Final = "oldest"
 EXPORTED_BYTES: Final = 4_000_000
 EXPORTED_MAX: Final = 5000
 FORMS: Final = {"csv": "text/csv; charset=utf-8", "jsonl": "application/x-ndjson"}
-# The longest search text or list of partitions that the form accepts.
+# The longest search text, condition or list of partitions that the form accepts.
 FIELD_CHARS_MAX: Final = 1000
+# How errors name the arguments of `compile_filter`.
+LABELS: Final = {"grep": "Text:", "where": "Field:"}
+WHOLE_NUMBER: Final = re.compile(r"[0-9]{1,30}|[0-9]{1,3}(,[0-9]{3}){1,9}")
 
 
 class Query(NamedTuple):
     """The records that the URL of a page selects.
 
-    `before` and `after` have, by partition, the offsets at which the adjacent page ends.
+    `before` and `after` have, by partition, the offsets at which the adjacent page ends. They are a
+    position within the records that the other fields select.
     """
 
     topic: str
-    start: str = NEWEST  # Or OLDEST, or a time.
+    start: str = NEWEST  # Or OLDEST: the end of the selected records at which the list begins.
+    times_ms: range | None = None  # None: any time.
     offset: int | None = None
     partitions: tuple[int, ...] | None = None
     before: Mapping[int, int] | None = None
@@ -84,9 +92,13 @@ class Query(NamedTuple):
 
     @property
     def is_newest_first(self) -> bool:
-        return self.before is not None or (
-            self.after is None and self.offset is None and self.start == NEWEST
-        )
+        return self.before is not None or (self.after is None and self.start == NEWEST)
+
+    @property
+    def is_search(self) -> bool:
+        """True if many records may have to be read to find a few."""
+        has_end = self.times_ms is not None and self.times_ms.stop < TIMESTAMP_MS_MAX
+        return has_end or self.is_wanted is not None
 
 
 def parse_query(request: Request, topic: str = "") -> Query:
@@ -95,14 +107,15 @@ def parse_query(request: Request, topic: str = "") -> Query:
     key = given.get("key")
     text = given.get("text")
     where = given.get("where")
+    offset = whole_number(given["offset"], "Offset") if "offset" in given else None
+    is_from_newest = offset is None and given.get("from", NEWEST).lower() == NEWEST
     try:
-        offset = int(given["offset"].replace(",", "")) if "offset" in given else None
         before, after = (
             decode_offsets(given[name]) if name in given else None for name in ("before", "after")
         )
     except ValueError:
         raise InvalidArgument("an offset is a whole number") from None
-    for name in ("text", "partition"):
+    for name in ("text", "where", "partition"):
         if len(given.get(name, "")) > FIELD_CHARS_MAX:
             raise InvalidArgument(f"the field {name} has more than {FIELD_CHARS_MAX:,} characters")
     if re.search(r"\d{10}", given.get("partition", "")):
@@ -119,13 +132,15 @@ def parse_query(request: Request, topic: str = "") -> Query:
         is_wanted = compile_filter(
             key=key,
             grep=None if text is None else pattern_of(text),
-            where=re.split(r"(?<!\s)\s++and\s+", where) if where else None,
+            where=[where] if where else None,
+            spell=LABELS.__getitem__,
             note=notes.append,
             names=names,
         )
     return Query(
         topic=topic or request.path_params["topic"],
-        start=given.get("from", NEWEST).lower(),
+        start=NEWEST if is_from_newest else OLDEST,
+        times_ms=times_of(given),
         offset=offset,
         partitions=partitions,
         before=before,
@@ -135,6 +150,26 @@ def parse_query(request: Request, topic: str = "") -> Query:
         names=names,
         columns=columns,
     )
+
+
+def whole_number(text: str, label: str) -> int:
+    """Parse `1200` or `1,200`. Raises InvalidArgument."""
+    if not WHOLE_NUMBER.fullmatch(text):
+        raise InvalidArgument(f"{label}: {text[:100]!r} is not a whole number such as 1200")
+    return int(text.replace(",", ""))
+
+
+def times_of(given: Mapping[str, str]) -> range | None:
+    """Return the timestamps between From and Until, or None for all. Raises InvalidArgument."""
+    start = given.get("from", NEWEST)
+    has_start = start.lower() not in (NEWEST, OLDEST)
+    start_ms = parse_typed_time(start, "From:") if has_start else 0
+    if "until" not in given:
+        return range(start_ms, TIMESTAMP_MS_MAX) if has_start else None
+    end_ms = parse_typed_time(given["until"], "Until:")
+    if has_start and end_ms <= start_ms:
+        raise InvalidArgument(f"Until ({given['until']}) must be later than From ({start})")
+    return range(start_ms, end_ms)
 
 
 def pattern_of(text: str) -> str:
@@ -164,25 +199,21 @@ def bounds_for(brokers: Brokers, query: Query) -> tuple[int, dict[TopicPartition
     total = len(choose_partitions(metadata, [Choice(query.topic)]))
     partitions = choose_partitions(metadata, [Choice(query.topic, query.partitions)])
     found = bounds_of(brokers, partitions, is_committed=query.is_committed)
-    if query.before is not None:
-        return total, {
-            key: (start, min(end, query.before.get(key.partition, end)))
-            for key, (start, end) in found.items()
-        }
-    if query.after is not None:
-        return total, {
-            key: (max(start, query.after.get(key.partition, start)), end)
-            for key, (start, end) in found.items()
-        }
-    if query.offset is not None:
-        return total, {
-            key: (min(max(start, query.offset), end), end) for key, (start, end) in found.items()
-        }
-    if query.start in (NEWEST, OLDEST):
-        return total, found
-    chosen = OffsetChoice(time_ms=parse_timestamp(query.start, "from:"))
-    starts = require(choose_offsets(brokers, partitions, chosen, committed={}))
-    return total, {key: (starts[key], end) for key, (_, end) in found.items()}
+    # A time gives no end offset, because records with earlier timestamps can follow at any offset.
+    at_time: Mapping[TopicPartition, int] = {}
+    if query.times_ms is not None and query.times_ms.start:
+        chosen = OffsetChoice(time_ms=query.times_ms.start)
+        at_time = require(choose_offsets(brokers, partitions, chosen, committed={}))
+
+    bounds = {}
+    for key, (start, end) in found.items():
+        start = max(start, at_time.get(key, 0), min(query.offset or 0, end))
+        if query.before is not None:
+            end = min(end, query.before.get(key.partition, end))
+        elif query.after is not None:
+            start = max(start, query.after.get(key.partition, start))
+        bounds[key] = start, end
+    return total, bounds
 
 
 async def records(request: Request) -> Response:
@@ -310,6 +341,7 @@ async def read(
         bounds,
         count=count,
         is_newest_first=query.is_newest_first,
+        times_ms=query.times_ms,
         is_wanted=query.is_wanted,
         decode=await decoder_of(request, query.topic) if rows is None else rows.decode,
         shorten=None if rows is None else rows.shorten,
@@ -347,34 +379,25 @@ async def export_columns(request: Request) -> Response:
 async def download(
     request: Request, query: Query, form: str, header: bytes, line_of: Callable[[Consumed], bytes]
 ) -> Response:
-    """Return the committed records of a query as a file, which is written while they are read."""
-    query = query._replace(is_committed=True)
+    """Return the committed records of a query as a file, which is written while they are read.
+
+    The file is the same from each page of a list. It begins with the oldest record, so that an
+    import repeats the history.
+    """
+    query = query._replace(is_committed=True, before=None, after=None)
     wanted = request.query_params.get("count", "")
-    count = int(wanted) if wanted.isdecimal() and len(wanted) < 20 else None
+    count = whole_number(wanted, "count") if wanted else None
     _, bounds = await cluster_of(request).ask(bounds_for, query)
 
     async def chunks() -> AsyncIterator[bytes]:
-        rest = bounds
-        left = count
-        size = RECORDS_PER_PAGE
-        while left is None or left > 0:
-            found = await read(
-                request,
-                query,
-                rest,
-                count=size if left is None else min(size, left),
-                seconds=SEARCH_S,
-            )
-            lines = await cluster_of(request).run(lines_of, found.records, line_of)
-            yield lines
-            if found.is_complete:
-                return
-            rest = found.rest
-            left = None if left is None else left - len(found.records)
-            if found.records:
-                # A chunk is held in memory, so it has fewer records if they are large.
-                fitting = EXPORTED_BYTES * len(found.records) // max(len(lines), 1)
-                size = min(max(fitting, RECORDS_PER_PAGE), EXPORTED_MAX)
+        chosen = bounds
+        if count is not None and query.is_newest_first:
+            # Read backwards first, to find the offsets at which the newest records begin.
+            async for found in pages_of(request, query, bounds, count):
+                chosen = {key: (found.rest[key][1], end) for key, (_, end) in bounds.items()}
+                yield b""  # This lets the response begin, and notice a browser that has left.
+        async for found in pages_of(request, query._replace(start=OLDEST), chosen, count):
+            yield await cluster_of(request).run(lines_of, found.records, line_of)
 
     async def whole() -> AsyncIterator[bytes]:
         yield header + first
@@ -386,7 +409,33 @@ async def download(
     # shown.
     first = await anext(later, b"")
     headers = {"Content-Disposition": f'attachment; filename="{query.topic}.{form}"'}
-    return StreamingResponse(whole(), media_type=FORMS[form], headers=headers)
+    content = marked_stream(whole()) if form == "csv" else whole()
+    return StreamingResponse(content, media_type=FORMS[form], headers=headers)
+
+
+async def pages_of(
+    request: Request, query: Query, bounds: Bounds, count: int | None
+) -> AsyncIterator[Found]:
+    """Yield the first `count` whole records of a query, or all, in pages. Raises ClientError."""
+    size = RECORDS_PER_PAGE
+    while count is None or count > 0:
+        found = await read(
+            request,
+            query,
+            bounds,
+            count=size if count is None else min(size, count),
+            seconds=SEARCH_S,
+        )
+        yield found
+        if found.is_complete:
+            return
+        bounds = found.rest
+        count = None if count is None else count - len(found.records)
+        if found.records:
+            # A page is held in memory, so it has fewer records if they are large.
+            size_bytes = sum(map(size_of, found.records))
+            fitting = EXPORTED_BYTES * len(found.records) // max(size_bytes, 1)
+            size = min(max(fitting, RECORDS_PER_PAGE), EXPORTED_MAX)
 
 
 def lines_of(
@@ -404,7 +453,8 @@ def older_than(request: Request, query: Query, bounds: Bounds, found: Found) -> 
     if query.is_newest_first:
         return None if found.is_complete else neighbour(request, before=ends_of(found.rest))
     starts = {key: start for key, (start, _) in bounds.items()}
-    return neighbour(request, before=encode_offsets(starts)) if any(starts.values()) else None
+    has_older = query.after is not None and any(starts.values())
+    return neighbour(request, before=encode_offsets(starts)) if has_older else None
 
 
 def newer_than(request: Request, query: Query, bounds: Bounds, found: Found) -> str | None:
@@ -417,7 +467,7 @@ def newer_than(request: Request, query: Query, bounds: Bounds, found: Found) -> 
 
 def neighbour(request: Request, **place: str) -> str:
     """Return the link to the same query with another position."""
-    cleared = {"from": None, "offset": None, "before": None, "after": None}
+    cleared = {"before": None, "after": None}
     return linked(request, **(cleared | place))
 
 

@@ -4,6 +4,7 @@ reader.py            yields the records, and reacts to deleted or truncated logs
 ranges.py            finds the offsets between which to read
 windows.py           steps through a partition in growing windows of offsets
 filters.py           selects records by key, by regular expression or by JSON fields
+conditions.py        parses the conditions for JSON fields
 field_names.py       notices a condition for a field that no record has
 membership.py        joins a consumer group and commits, with librdkafka
 pending_offsets.py   holds back a group's offsets until their records have left a pipe

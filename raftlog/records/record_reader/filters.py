@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.text.field_paths import MISSING, field_of
+from raftlog.client.errors import ClientError, InvalidArgument, as_invalid_argument
 from raftlog.records.text.record_types import Consumed, Respelled
 from raftlog.text import exact_json
 from raftlog.text.decoding import encode_argument
 from raftlog.text.spelling import Spelling, as_option
 
+from .conditions import Alternatives, parse_conditions
 from .field_names import FieldNames
 
-# A path, blanks, an operator and a value. The first operator in the text splits it.
-CONDITION: Final = re.compile(r"(.+?)((?<!\s)\s++|)(!=|>=|<=|=|>|<)(.*)", re.DOTALL)
 NOTES_MAX: Final = 20
-# The results of comparing field and value that satisfy each operator.
-ORDERS: Final = {">": (1,), ">=": (0, 1), "<": (-1,), "<=": (-1, 0)}
 
 
 def compile_filter(
@@ -48,10 +43,13 @@ def compile_filter(
     if grep is not None:
         conditions.append(_in_any_form(_matching(grep, spell("grep"), may_signal=may_signal)))
     if where:
-        fields = [_parse_condition(text, spell("where")) for text in where]
+        with as_invalid_argument(spell("where")):
+            required = [parse_conditions(text) for text in where]
         names = names or FieldNames()
-        names.expect(field.path for field in fields)
-        return _having(fields, _all_of(conditions), names, note)
+        names.expect(
+            field.path for alternatives in required for fields in alternatives for field in fields
+        )
+        return _having(required, _all_of(conditions), names, note)
     return _all_of(conditions)
 
 
@@ -93,42 +91,12 @@ def _place(record: Consumed) -> str:
     return f"{record.topic}-{record.partition}, offset {record.offset}"
 
 
-class FieldCondition(NamedTuple):
-    """A condition for a field of a JSON value, such as `amount>400`."""
-
-    path: str
-    operator: str
-    value: str
-
-    def is_met_in(self, documents: Sequence[Any]) -> bool:
-        """True if the condition holds for a value, given as its current and its earlier JSON.
-
-        One matching document is enough. For `!=`, the field must differ in each that has it.
-        """
-        fields = (field_of(document, self.path) for document in documents)
-        results = [self._is_met(field) for field in fields if field is not MISSING]
-        return any(results) and (self.operator != "!=" or all(results))
-
-    def _is_met(self, found: Any) -> bool:
-        if self.operator in ("=", "!="):
-            return exact_json.is_equal(found, self.value) is (self.operator == "=")
-        order = exact_json.order(found, self.value)
-        return order is not None and order in ORDERS[self.operator]
-
-
-def _parse_condition(text: str, what: str) -> FieldCondition:
-    """Parse a condition such as `amount>400`. Raises InvalidArgument."""
-    found = CONDITION.fullmatch(text)
-    if found is None:
-        raise InvalidArgument(
-            f"{what} {text!r} is not like user.id=7, status!=paid or 'amount>400'"
-        )
-    path, blank, operator, value = found.groups()
-    return FieldCondition(path, operator, value.strip() if blank else value)
+def _is_met(alternatives: Alternatives, documents: Sequence[Any]) -> bool:
+    return any(all(field.is_met_in(documents) for field in fields) for fields in alternatives)
 
 
 def _having(
-    conditions: Sequence[FieldCondition],
+    required: Sequence[Alternatives],
     is_wanted: Callable[[Consumed], bool],
     names: FieldNames,
     note: Callable[[str], None],
@@ -145,7 +113,7 @@ def _having(
             documents = _documents_of(record)
             if names.unseen:
                 names.compare(documents)
-            return is_candidate and all(condition.is_met_in(documents) for condition in conditions)
+            return is_candidate and all(_is_met(each, documents) for each in required)
         except RecursionError:
             if is_candidate and next(notes) < NOTES_MAX:
                 note(

@@ -214,7 +214,7 @@ def test_pages_of_records(admin_cluster: Served, browser: TestClient, topic: str
         f"/topics/{topic}/export.jsonl", params={"where": "customer.id=7"}
     ).text.splitlines()
     assert len(lines) == 20
-    assert json.loads(lines[0])["key"] == "178"
+    assert json.loads(lines[-1])["key"] == "178"
     rows = list(
         csv.reader(
             io.StringIO(
@@ -249,11 +249,11 @@ def test_a_record_is_corrected_and_sent_again(browser: TestClient, topic: str) -
     exported = [
         json.loads(line) for line in browser.get(f"/topics/{topic}/export.jsonl").text.splitlines()
     ]
-    assert [record["value"] for record in exported] == [value.replace("7", "8", 1), value, value]
+    assert [record["value"] for record in exported] == [value, value, value.replace("7", "8", 1)]
     assert all(
         record["headers"] == exported[0]["headers"] and record["key"] == "k" for record in exported
     )
-    assert exported[0]["offset"] == int(repaired.rpartition("/")[2])
+    assert exported[-1]["offset"] == int(repaired.rpartition("/")[2])
     refused = browser.post(f"/topics/{topic}/send", data=fields | {"value": "{"})
     assert refused.status_code == 400
     assert "not JSON any more" in refused.text

@@ -2,6 +2,40 @@
 
 from __future__ import annotations
 
+import json
+from typing import Final
+
+from command_line import TIMEOUT_S, unique
+from confluent_kafka import Producer
+from playwright.sync_api import Page, expect
+
+from raftlog.testing import Cluster
+
+NOON_MS: Final = 1_769_860_800_000
+
 
 class Checks:
-    pass
+    def test_the_filters_select_the_list_and_its_export(self, cluster: Cluster, page: Page) -> None:
+        topic = unique("inputs")
+        producer = Producer({"bootstrap.servers": cluster.bootstrap_servers})
+        for number in range(100):
+            value = json.dumps({"n": number, "genre": "rock and roll"})
+            producer.produce(topic, value, partition=0, timestamp=NOON_MS + 1001 * number)
+        assert producer.flush(TIMEOUT_S) == 0
+
+        page.goto(f"/topics/{topic}")
+        page.get_by_label("Until (UTC)").fill(page.locator("#r0-90 time").inner_text())
+        page.get_by_label("Field").fill('genre="rock and roll" AND n>=10')
+        page.get_by_role("button", name="Show").click()
+        rows = page.locator("table.records tbody tr[id]")
+        expect(rows.first).to_have_id("r0-89")
+        page.get_by_role("link", name="Search older ones").click()
+        expect(rows.first).to_have_id("r0-39")
+        with page.expect_download() as download:
+            page.get_by_role("button", name="JSON lines").click()
+        lines = download.value.path().read_text().splitlines()
+        assert [json.loads(line)["offset"] for line in lines] == [*range(10, 90)]
+
+        page.get_by_label("From (UTC)").fill(page.locator("#r0-20 time").inner_text())
+        page.get_by_role("button", name="Show").click()
+        expect(rows.first).to_have_id("r0-20")
