@@ -9,6 +9,7 @@ from fnmatch import fnmatchcase
 from os import PathLike
 from typing import Any, Final, Literal, TypeAlias
 
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotFound, Refused, errors_about
 from raftlog.codes import Code
 from raftlog.ids import WORKER_MARK, TopicPartition
@@ -242,7 +243,7 @@ class GroupAdmin(Connected):
         # A saved offset replaces the committed one, and is then limited like it.
         choice = _offset_choice("current" if isinstance(to, Mapping) else to, to_time, shift_by)
         choices = None if partitions is None else _some_choices(partitions)
-        found, old, commits = self._group_with_offsets(group)
+        found, old, commits = group_with_offsets(self._brokers, group)
         refuse_job_group(self._brokers, group, commits.values())
         committed = {key: offset for key, offset in old.items() if offset is not None}
         obstacle = _has_members(found)
@@ -332,7 +333,7 @@ class GroupAdmin(Connected):
             partition_of(key): _as_offset(offset, f"the offset of {key}")
             for key, offset in offsets.items()
         }
-        found, old, commits = self._group_with_offsets(group)
+        found, old, commits = group_with_offsets(self._brokers, group)
         refuse_job_group(self._brokers, group, commits.values())
         if (obstacle := _has_members(found)) is not None:
             raise obstacle
@@ -369,7 +370,7 @@ class GroupAdmin(Connected):
                 The position of a query is refused, too.
         """
         choices = _some_choices(partitions)
-        found, old, commits = self._group_with_offsets(group)
+        found, old, commits = group_with_offsets(self._brokers, group)
         kind = None if found is None else found.type
         # Without its position there, a queue would run its finished delayed jobs again.
         keys = [key for key in _chosen(old, choices) if not is_later_topic(group, key.topic)]
@@ -417,20 +418,6 @@ class GroupAdmin(Connected):
         found = shared | with_partitions(self._brokers, others, committed)
         return {name: found.get(name) or _no_such_group(name) for name in names}
 
-    def _group_with_offsets(
-        self, name: str
-    ) -> tuple[GroupDescription | None, Mapping[TopicPartition, int | None], Commits]:
-        """Return the group, or None if it does not exist, its offsets, and their commits.
-
-        An offset is None where a share group has not begun to read.
-        """
-        found = queries.describe_group(self._brokers, one_name(name, "group"))
-        if found is not None and found.type == SHARE:
-            shared = share_offsets(self._brokers, [name])[name]
-            return found, {key: offset.start for key, offset in shared.items()}, {}
-        commits = queries.commits_of(self._brokers, name)
-        return found, {key: commit.offset for key, commit in commits.items()}, commits
-
     def _commit_offsets(
         self,
         name: str,
@@ -446,6 +433,21 @@ class GroupAdmin(Connected):
         # The mark stays, so that a second reset also spares the retry topics.
         mark = HEALTHY_WORKER if queries.is_ordered(old) else ""
         return successes(queries.commit_offsets(self._brokers, name, offsets, mark), on_error)
+
+
+def group_with_offsets(
+    brokers: Brokers, name: str
+) -> tuple[GroupDescription | None, Mapping[TopicPartition, int | None], Commits]:
+    """Return the group, or None if it does not exist, its offsets, and their commits.
+
+    An offset is None where a share group has not begun to read.
+    """
+    found = queries.describe_group(brokers, one_name(name, "group"))
+    if found is not None and found.type == SHARE:
+        shared = share_offsets(brokers, [name])[name]
+        return found, {key: offset.start for key, offset in shared.items()}, {}
+    commits = queries.commits_of(brokers, name)
+    return found, {key: commit.offset for key, commit in commits.items()}, commits
 
 
 def _no_such_group(name: str) -> Refused:

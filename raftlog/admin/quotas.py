@@ -11,6 +11,7 @@ from raftlog.client.errors import InvalidArgument
 from raftlog.client.wire import check
 from raftlog.codes import ApiKey
 from raftlog.protocol.quotas import CLIENT_ID, IP, USER, QuotaKey
+from raftlog.text.numbers import plain_number
 
 from .arguments import Names, config_texts, names_of, one_name
 from .connected import Connected
@@ -148,9 +149,10 @@ def owner_of(user: str | None, client_id: str | None, ip: str | None) -> dict[st
 
 
 def quota_value(name: str, text: str) -> float:
-    """Parse the value of a quota, which may have a unit. Raises InvalidArgument."""
+    """Parse the value of a quota, such as `10MiB/s` or `50%`. Raises InvalidArgument."""
+    amount = text.strip().removesuffix("%") if name == QuotaKey.REQUEST else text
     try:
-        value = float(config_texts({name: text})[name])
+        value = float(plain_number(config_texts({name: amount})[name]))
     except ValueError:
         value = math.nan
     if not math.isfinite(value):

@@ -13,8 +13,10 @@ The server:
 The pages:
     pages/             one module for each page, with its template beside it
     layout/, static/   the shared templates; styles and scripts
+    shown.py           refuses a destructive request whose subject has changed
     page.py            renders templates, reads forms and builds links
     lists.py           searches, sorts and paginates long lists
+    typed_times.py     reads a time from a form, in UTC
     access.py          what the pages about users, ACLs and quotas share
     map/               the boxes of the pipeline's map, their rates and their problems
 Records:

@@ -63,6 +63,8 @@ def config_value(name: str, text: str) -> str:
 
     Values without a unit stay as they are.
     """
+    if name.endswith("_rate"):  # A quota, which is shown as `10 MiB/s`.
+        text = text.strip().removesuffix("/s")
     _, _, suffix = name.rpartition(".")
     unit = _TIME_UNITS.get(suffix)
     is_size = ".bytes" in name or "byte_rate" in name

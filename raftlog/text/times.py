@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 import time
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final, NamedTuple
 
 from raftlog.system.clocks import with_local_zone
@@ -96,19 +96,19 @@ _ISO_DURATION: Final = (
 )
 
 
-def parse_time(text: str) -> int:
+def parse_time(text: str, *, zone: tzinfo | None = None) -> int:
     """Return a time in milliseconds since 1970.
 
     It may be in milliseconds, a date with or without a time (local time if it has no time zone), a
     time of today (`12:30`), before now (`-10m`), or `now`, `today` or `yesterday`, which begin at
-    midnight, local time.
+    midnight, local time. A `zone` takes the place of local time.
     """
     trimmed = text.strip()
     word = trimmed.lower()
     if word == "now":
         return time.time_ns() // 1_000_000
     if word in DAYS_AGO:
-        midnight = datetime.now().replace(hour=0, minute=0, second=0, microsecond=0)
+        midnight = datetime.now(zone).replace(hour=0, minute=0, second=0, microsecond=0)
         return _ms_of(midnight - timedelta(days=DAYS_AGO[word]))
     before_now = re.fullmatch(_BEFORE_NOW, trimmed)
     if before_now is not None:
@@ -117,10 +117,10 @@ def parse_time(text: str) -> int:
     if re.fullmatch(_DIGITS, trimmed) and not _is_day(trimmed):
         return _of_number(trimmed)
     moment = parse_moment(
-        f"{datetime.now():%Y-%m-%d} {trimmed}" if re.fullmatch(_TIME_OF_DAY, trimmed) else text
+        f"{datetime.now(zone):%Y-%m-%d} {trimmed}" if re.fullmatch(_TIME_OF_DAY, trimmed) else text
     )
     try:
-        return _ms_of(moment)
+        return _ms_of(moment.replace(tzinfo=moment.tzinfo or zone))
     except (ValueError, OverflowError, OSError):
         raise ValueError(_problem(text)) from None
 

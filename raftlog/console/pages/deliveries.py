@@ -15,7 +15,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.admin.connected import connect
 from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
 from raftlog.admin.queries.configs import Resource, config_values
 from raftlog.admin.queries.groups import SHARE
@@ -23,10 +22,10 @@ from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.doctor.health import health_reports
 from raftlog.protocol.letter_headers import failure_in
-from raftlog.records.dead_letters.admin import DeadLetterAdmin
 from raftlog.records.dead_letters.letters import OpenLetters, Position, open_letters
 from raftlog.records.dead_letters.names import HEADER
 from raftlog.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY
+from raftlog.records.dead_letters.retrying import Retry
 from raftlog.records.text.record_types import Consumed
 from raftlog.records.waiting_jobs import WaitingJob
 from raftlog.text.display import counted
@@ -37,6 +36,7 @@ from ..markup import cut, shortened
 from ..node_metrics import deliveries_of
 from ..page import cluster_of, done, form_of, if_possible, name_of, path_part, render
 from ..reading import Found, read_page
+from ..shown import check_unchanged
 from .group import progress_of
 from .records import Query, bounds_for, ends_of, parse_query
 
@@ -181,15 +181,28 @@ async def close_letters(request: Request) -> Response:
     path = f"/groups/{path_part(name)}"
     try:
         if fields.get("action") == "retry":
-            return done(path, await cluster.do(retry, name))
+            return done(path, await cluster.do(retry, name, fields.get("end", "")))
         return done(path, await cluster.do(dismiss, name, fields.get("end", "")))
     except ClientError as error:
         return done(path, problem=str(error))
 
 
-def retry(brokers: Brokers, group: str) -> str:
-    """Return what was done. Raises ClientError."""
-    result = connect(DeadLetterAdmin, brokers).retry_dead_letters(group)
+def shown_letters(brokers: Brokers, group: str, end: str) -> OpenLetters:
+    """Return the open letters without those that came after the page's. Raises ClientError."""
+    letters = open_letters(brokers, group)
+    try:
+        position = msgspec.json.decode(end, type=Position)
+    except msgspec.DecodeError:
+        raise InvalidArgument("the form names no dead letters: press the button again") from None
+    check_unchanged(position.topic_id, letters.end.topic_id, "the dead-letter topic was replaced")
+    letters.end_at(position)
+    return letters
+
+
+def retry(brokers: Brokers, group: str, end: str) -> str:
+    """Retry the letters that the user has seen. Returns what was done. Raises ClientError."""
+    result = Retry(brokers, shown_letters(brokers, group, end))
+    result.run()
     text = f"retried {counted(result.count, 'dead letter')}"
     if result.lost:
         raise ClientError(
@@ -201,12 +214,7 @@ def retry(brokers: Brokers, group: str) -> str:
 
 def dismiss(brokers: Brokers, group: str, end: str) -> str:
     """Dismiss only the letters that the user has confirmed. Raises ClientError."""
-    letters = open_letters(brokers, group)
-    try:
-        letters.end_at(msgspec.json.decode(end, type=Position))
-    except msgspec.DecodeError:
-        raise InvalidArgument("the form names no dead letters: press Dismiss again") from None
-    count = letters.dismiss()
+    count = shown_letters(brokers, group, end).dismiss()
     return f"dismissed {counted(count, 'dead letter')}"
 
 

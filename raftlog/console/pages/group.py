@@ -1,33 +1,34 @@
 """The pages of one group: its lag, its members, and the reset of its offsets.
 
 A reset has two steps. The preview computes the new offsets and puts them into the form. The POST
-then commits exactly those offsets, even if the partitions have grown in between.
+then commits exactly those offsets, even if the partitions have grown in between. It is refused if
+the group's offsets have changed.
 """
 
 from __future__ import annotations
 
-import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+import msgspec
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from raftlog.admin.connected import connect
 from raftlog.admin.group_results import Member
-from raftlog.admin.groups import GroupAdmin, NoOffsets
-from raftlog.admin.queries.groups import SHARE, commits_of
+from raftlog.admin.groups import GroupAdmin, NoOffsets, group_with_offsets
+from raftlog.admin.queries.groups import SHARE, commits_of, describe_group
 from raftlog.admin.queries.offsets import OFFSET_MAX
 from raftlog.admin.queries.partitions import partitions_text
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, NotFound
-from raftlog.client.time_arguments import parse_timestamp
 from raftlog.doctor.group_progress import STUCK_S, GroupProgress, reader_of
 from raftlog.ids import TopicPartition
 from raftlog.pipeline.group_deletion import GuardedGroupAdmin
 from raftlog.pipeline.owners import GroupKind, group_kind, has_ordered_workers
+from raftlog.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.text.display import counted
 
 from ..lags import History
@@ -42,6 +43,8 @@ from ..page import (
     path_part,
     render,
 )
+from ..shown import Outdated, check_unchanged, fingerprint, topic_ids
+from ..typed_times import parse_typed_time
 
 HISTORIES_MAX: Final = 50  # Per user, for the groups that were viewed last.
 SAMPLE_S: Final = 2.0
@@ -70,6 +73,16 @@ class Move(NamedTuple):
         return 0 if self.committed is None or self.new is None else self.committed - self.new
 
 
+class Preview(msgspec.Struct):
+    """The changes in a form: topic, partition, old offset and new offset.
+
+    `shown` is the fingerprint of the topics' ids.
+    """
+
+    moves: list[tuple[str, int, int | None, int | None]]
+    shown: str
+
+
 def history_of(request: Request, name: str) -> History:
     histories = cluster_of(request).kept("histories", lambda: lru_cache(HISTORIES_MAX)(History))
     return histories(name)
@@ -89,8 +102,18 @@ async def kind_of(request: Request, name: str) -> GroupKind:
     return "queue" if has_ordered_workers(commits) else group_kind(name, None, commits)
 
 
+def is_internal(brokers: Brokers, name: str) -> bool:
+    """True for a group in which raftlog keeps its own state. Raises ClientError."""
+    if group_kind(name, SHARE, ()) != "internal":  # Most names need no request.
+        return False
+    found = describe_group(brokers, name)
+    return group_kind(name, None if found is None else found.type, ()) == "internal"
+
+
 async def group(request: Request) -> Response:
     name = name_of(request, "group")
+    if await cluster_of(request).ask(is_internal, name):
+        return internal_page(request, name, "Progress")
     progress = await progress_of(request, name)
     return render(
         request,
@@ -105,6 +128,11 @@ async def group(request: Request) -> Response:
     )
 
 
+def internal_page(request: Request, name: str, tab: str) -> Response:
+    queue = name.removesuffix(POSITION_GROUP_SUFFIX) if name.endswith(POSITION_GROUP_SUFFIX) else ""
+    return render(request, "pages/group_internal.html", name=name, tab=tab, queue=queue)
+
+
 async def lag(request: Request) -> Response:
     """The lag over time, for the plot."""
     name = name_of(request, "group")
@@ -115,14 +143,19 @@ async def lag(request: Request) -> Response:
 async def reset(request: Request) -> Response:
     """Show the form for new offsets and, once it is filled in, a preview of the changes."""
     name = name_of(request, "group")
+    if await cluster_of(request).ask(is_internal, name):
+        return internal_page(request, name, "Reset or delete")
     given = request.query_params
+    shown = await cluster_of(request).ask(state_of, name)
     members, topics = await cluster_of(request).ask(members_and_topics, name)
     plan = None
     warning = None
+    encoded = ""
     problem = ""
     if "to" in given:
         try:
             plan, warning = await cluster_of(request).ask(plan_of, name, given)
+            encoded = await cluster_of(request).ask(encode_plan, plan)
         except ClientError as error:
             problem = str(error)
     return render(
@@ -137,7 +170,8 @@ async def reset(request: Request) -> Response:
         plan=plan,
         replay_warning=warning,
         problem=problem,
-        encoded=encode_plan(plan or ()),
+        encoded=encoded,
+        shown=shown,
         status=400 if problem else 200,
     )
 
@@ -159,6 +193,11 @@ def plan_of(brokers: Brokers, name: str, given: Mapping[str, str]) -> tuple[list
     """Return the changes that the form asks for, and a warning. Raises ClientError."""
     admin = connect(GroupAdmin, brokers)
     topic = given.get("topic", "").strip()
+    if given["to"] not in (OFFSET, TIME) and (value := given.get("value", "").strip()):
+        raise InvalidArgument(
+            f'{value!r} would not be used: choose "an offset" or "a time" under "Go to", '
+            "or clear the field"
+        )
     failed: dict[TopicPartition, ClientError] = {}
     if given["to"] == FORGET:
         try:
@@ -182,8 +221,7 @@ def target_of(given: Mapping[str, str]) -> dict[str, Any]:
     """Return the argument of `reset_offsets` that the form asks for. Raises InvalidArgument."""
     value = given.get("value", "").strip()
     if given["to"] == TIME:
-        parse_timestamp(value, "the time")  # For an error that names the field.
-        return {"to_time": value}
+        return {"to_time": parse_typed_time(value, "the time")}
     if given["to"] == OFFSET:
         number = value.replace(",", "")
         if not number.isdecimal() or len(number) > 20 or int(number) > OFFSET_MAX:
@@ -196,43 +234,62 @@ def target_of(given: Mapping[str, str]) -> dict[str, Any]:
     return {"to": "earliest" if given["to"] == START else "latest"}
 
 
-def encode_plan(plan: list[Move] | tuple[()]) -> str:
-    """Return the previewed changes as a field of the form that makes them."""
-    return json.dumps(
-        [[*move.partition, move.new] for move in plan if not move.problem], separators=(",", ":")
-    )
+def state_of(brokers: Brokers, name: str) -> str:
+    """Return the fingerprint of a group's offsets. Raises ClientError."""
+    _, offsets, _ = group_with_offsets(brokers, name)
+    return fingerprint(sorted(offsets.items()))
 
 
-def decode_plan(text: str) -> dict[TopicPartition, int | None]:
-    """Parse the result of `encode_plan`. Raises InvalidArgument."""
+def encode_plan(brokers: Brokers, plan: Sequence[Move]) -> str:
+    """Return the previewed changes as a field of the form that makes them. Raises ClientError."""
+    moves = [(*move.partition, move.committed, move.new) for move in plan if not move.problem]
+    shown = fingerprint(topic_ids(brokers, (topic for topic, *_ in moves)))
+    return msgspec.json.encode(Preview(moves, shown)).decode()
+
+
+def apply_preview(brokers: Brokers, name: str, text: str) -> str:
+    """Carry out the result of `encode_plan`, and return what was done.
+
+    Raises Outdated if the preview is out of date, and ClientError.
+    """
     try:
-        plan = {
-            TopicPartition(str(topic), int(partition)): None if new is None else int(new)
-            for topic, partition, new in json.loads(text)
-        }
-    except (ValueError, TypeError):
+        preview = msgspec.json.decode(text, type=Preview)
+    except msgspec.DecodeError:
         raise InvalidArgument(
             "the form does not say which offsets to change: go back, and show the preview again"
         ) from None
-    if not plan:
+    moves = [Move(TopicPartition(topic, at), old, new) for topic, at, old, new in preview.moves]
+    if not moves:
         raise InvalidArgument("there are no offsets to change")
-    return plan
+    present = fingerprint(topic_ids(brokers, (move.partition.topic for move in moves)))
+    check_unchanged(preview.shown, present, "a topic of the preview was deleted or replaced")
+    _, offsets, _ = group_with_offsets(brokers, name)
+    for move in moves:
+        if offsets.get(move.partition) != move.committed:
+            raise Outdated(f"the offset of the group in {move.partition} has changed")
+    return carry_out(brokers, name, {move.partition: move.new for move in moves})
+
+
+def delete_group(brokers: Brokers, name: str, shown: str | None) -> None:
+    """Raises Outdated if the group's offsets differ from the `shown` ones, and ClientError."""
+    check_unchanged(shown, state_of(brokers, name), f"the offsets of group {name} have changed")
+    connect(GuardedGroupAdmin, brokers).delete_group(name)
 
 
 async def change(request: Request) -> Response:
     """Apply the previewed changes, or delete the group."""
     name = name_of(request, "group")
     fields = await form_of(request)
+    cluster = cluster_of(request)
     path = f"/groups/{path_part(name)}"
     try:
+        if await cluster.ask(is_internal, name):
+            raise InvalidArgument(f"nothing was changed: raftlog keeps its own state in {name}")
         if fields.get("action") == "delete":
             check_confirmed(fields, name)
-            await cluster_of(request).do(
-                lambda brokers: connect(GuardedGroupAdmin, brokers).delete_group(name)
-            )
+            await cluster.do(delete_group, name, fields.get("shown"))
             return done("/groups", f"group {name} is deleted")
-        plan = decode_plan(fields.get("plan", ""))
-        return done(path, await cluster_of(request).do(carry_out, name, plan))
+        return done(path, await cluster.do(apply_preview, name, fields.get("plan", "")))
     except ClientError as error:
         return done(f"{path}/reset{linked(request)}", problem=str(error))
 

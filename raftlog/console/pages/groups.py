@@ -31,7 +31,7 @@ async def groups(request: Request) -> Response:
     cluster = cluster_of(request)
     rows = await rows_of(cluster, needs_lag=request.query_params.get("sort", "").endswith("lag"))
     chosen = {name: request.query_params.get(name, "") for name in FILTERS}
-    internal = {row.name for row in rows if group_kind(row.name, row.type, ()) == "internal"}
+    internal = {row.name for row in rows if is_internal_row(row)}
     has_internal = "internal" in request.query_params
     shown = [
         row
@@ -72,6 +72,11 @@ async def groups(request: Request) -> Response:
         chosen=chosen,
         choices=choices,
     )
+
+
+def is_internal_row(row: GroupSummary) -> bool:
+    """True for a group in which raftlog keeps its own state."""
+    return group_kind(row.name, row.type, ()) == "internal"
 
 
 def list_groups(brokers: Brokers, with_lag: bool = True) -> list[GroupSummary]:

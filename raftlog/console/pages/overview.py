@@ -27,7 +27,7 @@ from ..cluster import Cluster
 from ..node_metrics import memory_by_node
 from ..page import cluster_of, render
 from ..rates import Rates
-from .groups import list_groups
+from .groups import is_internal_row, list_groups
 
 TAB: Final = ("Overview", "/")
 MEMORY_FRESH_S: Final = 10.0
@@ -128,7 +128,8 @@ def disk_of(brokers: Brokers, node_id: int) -> dict[str, Any]:
 async def overview(request: Request) -> Response:
     cluster = cluster_of(request)
     memory = await cluster.known_soon("memory", memory_by_node, fresh_s=MEMORY_FRESH_S) or {}
-    groups = await cluster.known_soon("groups", list_groups) or []
+    all_groups = await cluster.known_soon("groups", list_groups) or []
+    groups = [row for row in all_groups if not is_internal_row(row)]
     late = heapq.nlargest(
         LATE_GROUPS_MAX, (row for row in groups if row.lag_max), key=lambda row: row.lag_max or 0
     )

@@ -16,6 +16,7 @@ from raftlog.protocol.quotas import QuotaKey
 
 from ..access import Hidden, seen
 from ..page import changed, done, form_of, render
+from ..shown import check_unchanged
 
 PATH: Final = "/access/quotas"
 MEANINGS: Final = {
@@ -68,9 +69,15 @@ async def change(request: Request) -> Response:
 
     def do(brokers: Brokers) -> None:
         quotas, unset = ({}, [key]) if value is None else ({key: value}, [])
-        connect(QuotaAdmin, brokers).alter_quotas(
-            user=user, client_id=client_id, ip=ip, quotas=quotas, unset=unset
-        )
+        admin = connect(QuotaAdmin, brokers)
+        if value is None:
+            values = {
+                (row.user, row.client_id, row.ip, row.name): str(row.value)
+                for row in admin.list_quotas()
+            }
+            present = values.get((user, client_id, ip, key), "")
+            check_unchanged(fields.get("shown"), present, f"{key} of {whose} has changed")
+        admin.alter_quotas(user=user, client_id=client_id, ip=ip, quotas=quotas, unset=unset)
 
     return await changed(request, PATH, notice, do)
 

@@ -20,6 +20,7 @@ from raftlog.doctor.group_progress import reader_of
 from ..cluster import Cluster
 from ..lists import Column, listed
 from ..page import cluster_of, if_possible, render
+from .groups import is_internal_row
 
 
 class Reader(NamedTuple):
@@ -87,7 +88,7 @@ def find_readers(brokers: Brokers, topic: str) -> list[Reader]:
     Raises ClientError.
     """
     admin = connect(GroupAdmin, brokers)
-    groups = admin.list_groups(with_lag=False)
+    groups = [row for row in admin.list_groups(with_lag=False) if not is_internal_row(row)]
     committed = committed_by_group(
         brokers, {group.name: group.coordinator for group in groups if group.type != SHARE}
     )

@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
+import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
 from raftlog.admin.connected import connect
-from raftlog.admin.offsets import OffsetAdmin
+from raftlog.admin.offsets import Deletion, OffsetAdmin, count_deletion
+from raftlog.admin.queries.offsets import LATEST
 from raftlog.admin.queries.partitions import Choice, find_partitions
+from raftlog.admin.retention import POLICY
 from raftlog.admin.topics import TopicAdmin, delete_topics, limits_of_new
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument, Refused
 from raftlog.client.pairs import parse_pairs
 from raftlog.codes import Code
+from raftlog.ids import TopicPartition
 from raftlog.text.display import counted
+from raftlog.text.shell import shell_command
 
 from ..page import check_confirmed, cluster_of, done, form_of, if_possible, path_part, render
+from ..shown import Outdated, check_unchanged, fingerprint, topic_ids
 
 
 async def create_form(request: Request) -> Response:
@@ -33,6 +39,7 @@ async def create(request: Request) -> Response:
         configs = parse_pairs(
             [line for line in fields.get("configs", "").split("\n") if line.strip()], "the setting"
         )
+        check_policy(configs)
         partitions = number_of(fields, "partitions")
         replicas = number_of(fields, "replicas")
         await cluster_of(request).do(
@@ -47,6 +54,15 @@ async def create(request: Request) -> Response:
     limits = await if_possible(cluster_of(request).ask(limits_of_new, topic))
     keeps = "" if limits is None else f". It keeps {limits}"
     return done(f"/topics/{path_part(topic)}/partitions", f"{topic} was created{keeps}")
+
+
+def check_policy(configs: Mapping[str, str]) -> None:
+    """Raise InvalidArgument for an empty `cleanup.policy`, which brokers accept."""
+    if POLICY in configs and not configs[POLICY].strip(", "):
+        raise InvalidArgument(
+            f"an empty {POLICY} turns off both retention and compaction: give delete, compact "
+            "or compact,delete. To keep all records, set retention.ms to -1"
+        )
 
 
 def number_of(fields: Mapping[str, str], name: str) -> int | None:
@@ -71,34 +87,85 @@ async def add_partitions(request: Request) -> Response:
     return done(path, f"{topic} has {counted(count, 'partition')} now")
 
 
+class Contents(NamedTuple):
+    """What a deletion would remove. `shown` is the fingerprint of the topic's id."""
+
+    shown: str
+    deletion: Deletion
+
+    @property
+    def ends(self) -> list[int]:
+        """The end offset of each partition, or LATEST if its leader does not answer."""
+        return [end for _, end in sorted(self.deletion.limits.items())]
+
+
+def contents_of(brokers: Brokers, topic: str) -> Contents:
+    """Raises ClientError."""
+    shown = fingerprint(topic_ids(brokers, [topic]))
+    limits = dict.fromkeys(find_partitions(brokers, [Choice(topic)]), LATEST)
+    return Contents(shown, count_deletion(brokers, limits))
+
+
 async def delete(request: Request) -> Response:
     """Delete a topic or its records. The user confirms by typing the name of the topic."""
     topic = request.path_params["topic"]
     fields = await form_of(request)
     path = f"/topics/{path_part(topic)}/settings"
-    notices = [f"{topic} was deleted"]
     try:
         check_confirmed(fields, topic)
         if fields.get("what") == "records":
-            await cluster_of(request).do(delete_records, topic)
-            return done(path, f"all records of {topic} were deleted")
-        await cluster_of(request).do(
-            lambda brokers: delete_topics(brokers, topic, warn=notices.append)
-        )
+            return done(path, await cluster_of(request).do(delete_records, topic, fields))
+        if fields.get("what") == "topic":
+            return done("/topics", await cluster_of(request).do(delete_topic, topic, fields))
+        raise InvalidArgument("the form does not say what to delete: press the button again")
     except ClientError as error:
         return done(path, problem=str(error))
-    return done("/topics", ". ".join(notices))
 
 
-def delete_records(brokers: Brokers, topic: str) -> None:
-    """Delete all records of a topic.
+def ends_then_and_now(
+    brokers: Brokers, topic: str, fields: Mapping[str, str]
+) -> tuple[list[int], list[int]]:
+    """Return the end offsets in the form, and the present ones.
 
-    Raises ClientError for the first partition where that fails.
+    Raises Outdated if the form is about an earlier topic with this name, and ClientError.
     """
     try:
-        connect(OffsetAdmin, brokers).delete_records(
-            find_partitions(brokers, [Choice(topic)]), before_offset="latest"
+        shown_ends = msgspec.json.decode(fields.get("ends", ""), type=list[int])
+    except msgspec.DecodeError:
+        raise InvalidArgument("the form names no records: press the button again") from None
+    present = contents_of(brokers, topic)
+    check_unchanged(fields.get("shown"), present.shown, f"{topic} was deleted and created again")
+    return shown_ends, present.ends
+
+
+def delete_topic(brokers: Brokers, topic: str, fields: Mapping[str, str]) -> str:
+    """Delete a topic that has no new records. Returns what was done. Raises ClientError."""
+    shown_ends, ends = ends_then_and_now(brokers, topic, fields)
+    if shown_ends != ends:
+        command = shell_command("raftlog", "topics", "delete", names=[topic])
+        raise Outdated(
+            f"the records or partitions of {topic} have changed",
+            f"Stop its producers and try again, or run `{command}`",
         )
+    notices = [f"{topic} was deleted"]
+    delete_topics(brokers, topic, warn=notices.append)
+    return ". ".join(notices)
+
+
+def delete_records(brokers: Brokers, topic: str, fields: Mapping[str, str]) -> str:
+    """Delete the records that the page has counted, and no later ones.
+
+    Returns what was done. Raises ClientError for the first partition where that fails.
+    """
+    shown_ends, ends = ends_then_and_now(brokers, topic, fields)
+    if LATEST in shown_ends:
+        raise ClientError(
+            f"nothing was deleted, because some records of {topic} could not be counted. "
+            "Try again when all its partitions have a leader"
+        )
+    limits = {TopicPartition(topic, number): end for number, end in enumerate(shown_ends)}
+    try:
+        connect(OffsetAdmin, brokers).delete_records(limits)
     except Refused as error:
         if error.code == Code.POLICY_VIOLATION:
             raise ClientError(
@@ -106,6 +173,9 @@ def delete_records(brokers: Brokers, topic: str) -> None:
                 "add `delete` to its cleanup.policy first"
             ) from None
         raise
+    if shown_ends == ends:
+        return f"all records of {topic} were deleted"
+    return f"the counted records of {topic} were deleted. Those that were written since are kept"
 
 
 ROUTES: Final = (

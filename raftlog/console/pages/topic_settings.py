@@ -11,15 +11,22 @@ from starlette.routing import Route
 from raftlog.admin.config_losses import archived_losses, record_losses
 from raftlog.admin.configs import Config, ConfigAdmin, plain_documentation
 from raftlog.admin.connected import connect
-from raftlog.admin.offsets import Deletion, count_deletion
-from raftlog.admin.queries.configs import DELETE, SET, TOPIC, Change, Resource, value_of
-from raftlog.admin.queries.offsets import LATEST
-from raftlog.admin.queries.partitions import Choice, find_partitions
+from raftlog.admin.queries.configs import (
+    DELETE,
+    SET,
+    TOPIC,
+    Change,
+    Resource,
+    config_values,
+    value_of,
+)
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
 from raftlog.text.display import duration_text, size_text
 
 from ..page import cluster_of, done, form_of, if_possible, path_part, render
+from ..shown import check_unchanged, fingerprint, topic_ids
+from .topic_changes import check_policy, contents_of
 
 NO_LIMIT: Final = 2**63 - 1
 
@@ -29,7 +36,7 @@ async def settings(request: Request) -> Response:
     rows = await cluster_of(request).known(("settings", name), configs_of, name)
     search = request.query_params.get("search", "").strip().lower()
     shown = [row for row in rows if search in row["name"] or search in row["documentation"].lower()]
-    deletion = await if_possible(cluster_of(request).ask(deletion_of, name))
+    contents = await if_possible(cluster_of(request).ask(contents_of, name))
     return render(
         request,
         "pages/topic_settings.html",
@@ -37,7 +44,7 @@ async def settings(request: Request) -> Response:
         chosen=[row for row in shown if row["source"] == TOPIC],
         others=[row for row in shown if row["source"] != TOPIC],
         search=search,
-        deletion=deletion,
+        contents=contents,
     )
 
 
@@ -52,7 +59,13 @@ async def change(request: Request) -> Response:
     value = (
         None if fields.get("action") == "reset" else value_of(name, fields.get("value", "").strip())
     )
-    if fields.get("confirm", "").strip() != topic:
+    configs, unset = ({}, [name]) if value is None else ({name: value}, [])
+    check_policy(configs)
+    path = f"/topics/{path_part(topic)}/settings"
+    if fields.get("confirm", "").strip() == topic:
+        present = await cluster_of(request).ask(state_of, topic)
+        check_unchanged(fields.get("shown"), present, f"{topic} was replaced or reconfigured")
+    else:
         wanted = Change(name, DELETE if value is None else SET, value)
         if losses := await cluster_of(request).ask(losses_of, topic, wanted):
             return render(
@@ -61,16 +74,15 @@ async def change(request: Request) -> Response:
                 topic={"topic": topic},
                 change=wanted,
                 losses=losses,
+                shown=await cluster_of(request).ask(state_of, topic),
                 status=409,
             )
-    configs, unset = ({}, [name]) if value is None else ({name: value}, [])
     failed: dict[str, ClientError] = {}
     await cluster_of(request).do(
         lambda brokers: connect(ConfigAdmin, brokers).alter_configs(
             TOPIC, topic, configs=configs, unset=unset, on_error=failed.__setitem__
         )
     )
-    path = f"/topics/{path_part(topic)}/settings"
     if failed:
         return done(path, problem=f"{name}: {failed[topic]}")
     return done(path, f"{name} has its default again" if value is None else f"{name} is {value}")
@@ -99,9 +111,13 @@ def configs_of(brokers: Brokers, name: str) -> list[dict[str, Any]]:
     ]
 
 
-def deletion_of(brokers: Brokers, name: str) -> Deletion:
-    """Return what "Delete all records" would delete. Raises ClientError."""
-    return count_deletion(brokers, dict.fromkeys(find_partitions(brokers, [Choice(name)]), LATEST))
+def state_of(brokers: Brokers, topic: str) -> str:
+    """Return the fingerprint of a topic's id and configs. Raises ClientError.
+
+    It leaves out the records, because a config applies to later records too.
+    """
+    configs = config_values(brokers, Resource(TOPIC, topic))
+    return fingerprint(topic_ids(brokers, [topic]), sorted(configs.items()))
 
 
 def meaning(config: Config) -> str:

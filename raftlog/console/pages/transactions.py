@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from typing import Final
 
 from starlette.requests import Request
@@ -11,14 +12,19 @@ from starlette.routing import Route
 
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.partitions import parse_partition, partitions_text
-from raftlog.admin.queries.transactions import OpenTransaction, TransactionDescription
+from raftlog.admin.queries.transactions import (
+    OpenTransaction,
+    TransactionDescription,
+    fence_producer,
+)
 from raftlog.admin.transactions import HANGING_AFTER, ONGOING, TransactionAdmin
 from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
+from raftlog.client.errors import ClientError, InvalidArgument
 from raftlog.ids import TopicPartition
 
 from ..lists import Column, listed
 from ..page import changed, cluster_of, done, form_of, render
+from ..shown import Outdated, fingerprint
 
 PATH: Final = "/access/transactions"
 OPEN_SHOWN_MAX: Final = 50
@@ -51,6 +57,7 @@ async def transactions(request: Request) -> Response:
         problems=problems,
         now_ms=time.time_ns() // 1_000_000,
         owns=partitions_text,
+        state_of=state_of,
         hanging_after=HANGING_AFTER,
     )
 
@@ -82,8 +89,54 @@ def find_hanging(
     return hanging, problems
 
 
+def state_of(transaction: TransactionDescription) -> str:
+    """Return the fingerprint of a transaction. The next one may have the same epoch."""
+    return fingerprint(transaction.producer_id, transaction.producer_epoch, transaction.started_ms)
+
+
+def still_open(brokers: Brokers, fields: Mapping[str, str]) -> TransactionDescription:
+    """Return the transaction that a link or a form names.
+
+    Raises Outdated if it has ended, and ClientError.
+    """
+    name = fields["transaction"]
+    found = connect(TransactionAdmin, brokers).describe_transaction(name)
+    if found.state != ONGOING or fields.get("shown") != state_of(found):
+        raise Outdated(f"that transaction of {name} has ended", "The list has the open ones")
+    return found
+
+
+def hanging_place(fields: Mapping[str, str]) -> tuple[TopicPartition, int]:
+    """Return the partition and the first offset in a link or a form. Raises InvalidArgument."""
+    try:
+        partition = parse_partition(fields.get("partition", ""), "the partition")
+        return partition, int(fields.get("offset", ""))
+    except (ClientError, ValueError):
+        raise InvalidArgument("the form does not say which transaction to abort") from None
+
+
+async def ask_to_abort(request: Request) -> Response:
+    """Show one transaction, and the button that aborts it."""
+    given = request.query_params
+    is_open = "transaction" in given
+    try:
+        found = await cluster_of(request).ask(still_open, given) if is_open else None
+        place = None if is_open else hanging_place(given)
+    except ClientError as error:
+        return done(PATH, problem=str(error))
+    return render(
+        request,
+        "pages/confirm_abort.html",
+        tab="Transactions",
+        found=found,
+        place=place,
+        given=given,
+        owns=partitions_text,
+    )
+
+
 async def abort(request: Request) -> Response:
-    """Abort the open transaction of a transactional id, or a hanging one in a partition."""
+    """Abort an open transaction of a transactional id, or a hanging one in a partition."""
     fields = await form_of(request)
     if "transaction" in fields:
         name = fields["transaction"]
@@ -92,13 +145,12 @@ async def abort(request: Request) -> Response:
             request,
             PATH,
             notice,
-            lambda brokers: connect(TransactionAdmin, brokers).abort_transaction(name),
+            lambda brokers: fence_producer(brokers, still_open(brokers, fields)),
         )
     try:
-        partition = parse_partition(fields.get("partition", ""), "the partition")
-        offset = int(fields.get("offset", ""))
-    except (ClientError, ValueError):
-        return done(PATH, problem="the form does not say which transaction to abort")
+        partition, offset = hanging_place(fields)
+    except InvalidArgument as error:
+        return done(PATH, problem=str(error))
     return await changed(
         request,
         f"{PATH}?hanging=1",
@@ -109,4 +161,8 @@ async def abort(request: Request) -> Response:
     )
 
 
-ROUTES: Final = (Route(PATH, transactions), Route(PATH, abort, methods=["POST"]))
+ROUTES: Final = (
+    Route(PATH, transactions),
+    Route(PATH, abort, methods=["POST"]),
+    Route(f"{PATH}/abort", ask_to_abort),
+)

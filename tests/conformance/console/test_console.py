@@ -21,6 +21,7 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from matrix.outcome import wait_for
+from page_forms import hidden_in
 from registries import small_registry
 from starlette.testclient import TestClient
 
@@ -100,21 +101,19 @@ def test_a_topic_from_its_creation_to_its_end(browser: TestClient, topic: str) -
         asked = browser.post(path, data=compact | {"confirm": typed})
         assert asked.status_code == 409
         assert f"{topic}: up to 1 record, because compaction" in asked.text
-    assert "cleanup.policy is compact" in browser.post(path, data=compact | {"confirm": topic}).text
-    assert "deletes up to 1 record of 3 partitions" in browser.get(f"/topics/{topic}/settings").text
-    assert (
-        "type"
-        in browser.post(f"/topics/{topic}/delete", data={"what": "records", "name": "other"}).text
-    )
-    assert (
-        "all records"
-        in browser.post(f"/topics/{topic}/delete", data={"what": "records", "name": topic}).text
-    )
+    confirmed = hidden_in(asked.text, "Change it") | {"confirm": topic}
+    assert "cleanup.policy is compact" in browser.post(path, data=confirmed).text
+    assert "replaced or reconfigured" in browser.post(path, data=confirmed).text
+    page = browser.get(path).text
+    assert "deletes up to 1 record of 3 partitions" in page
+    deletion = f"/topics/{topic}/delete"
+    form = hidden_in(page, "Delete all records") | {"name": topic}
+    assert "does not say what to delete" in browser.post(deletion, data=form).text
+    form["what"] = "records"
+    assert "nothing was deleted" in browser.post(deletion, data=form | {"name": "other"}).text
+    assert f"all records of {topic} were deleted" in browser.post(deletion, data=form).text
     assert not offsets_in(browser.get(f"/topics/{topic}").text)
-    assert (
-        "was deleted"
-        in browser.post(f"/topics/{topic}/delete", data={"what": "topic", "name": topic}).text
-    )
+    assert "was deleted" in browser.post(deletion, data=form | {"what": "topic"}).text
     wait_for(
         lambda: browser.get(f"/topics/{topic}/partitions").status_code == 404,
         "all brokers to know that the topic is deleted",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 import re
 from collections.abc import Iterator
 from typing import Final
@@ -10,6 +11,7 @@ from urllib.parse import quote
 import pytest
 from command_line import CommandLine, unique
 from confluent_kafka import Producer
+from page_forms import hidden_in
 from starlette.testclient import TestClient
 
 from raftlog.client.session import Session
@@ -147,7 +149,18 @@ def test_quotas(browser: TestClient, cli: CommandLine) -> None:
         {"quota": "x"},
     ):
         assert 'role="alert"' in browser.post("/access/quotas", data=given | wrong).text, wrong
-    assert "is removed" in browser.post("/access/quotas", data=given | {"action": "remove"}).text
+    removal = hidden_in(browser.get("/access/quotas").text, "carol") | {"action": "remove"}
+    for quota, value, number in (
+        ("request_percentage", "50 %", "50"),
+        ("controller_mutation_rate", "1,500,000/s", "1,500,000"),
+        ("consumer_byte_rate", "20.0 MiB/s", "20,971,520"),
+    ):
+        page = browser.post("/access/quotas", data=given | {"quota": quota, "value": value}).text
+        assert message_in(page).endswith(f" is {number}")
+    assert "has changed since" in browser.post("/access/quotas", data=removal).text
+    for _ in range(3):
+        removal = hidden_in(browser.get("/access/quotas").text, "carol") | {"action": "remove"}
+        assert "is removed" in browser.post("/access/quotas", data=removal).text
     assert cli.json("quotas", "list", "--user", "carol") == []
 
 
@@ -167,18 +180,32 @@ def test_an_open_transaction_is_aborted(browser: TestClient, cli: CommandLine) -
     producer.produce(topic, b"x")
     producer.flush()
     page = browser.get("/access/transactions").text
-    assert page.count(SHOWN) >= 3
+    assert page.count(SHOWN) >= 2
     assert MARKUP not in page
     assert f"{topic}:0" in page
-    assert "is aborted" in browser.post("/access/transactions", data={"transaction": name}).text
-    assert (
-        "no transaction is open"
-        in browser.post("/access/transactions", data={"transaction": name}).text
-    )
+
+    def question() -> dict[str, str]:
+        links = re.findall(r'href="([^"]*/abort[^"]*)"', browser.get("/access/transactions").text)
+        (link,) = (each for each in links if name.removesuffix(MARKUP) in each)
+        asked = browser.get(html.unescape(link)).text
+        assert MARKUP not in asked
+        return hidden_in(asked, "Abort the transaction")
+
+    first = question()
+    producer.commit_transaction()
+    producer.begin_transaction()
+    producer.produce(topic, b"y")
+    producer.flush()
+    assert "has ended" in browser.post("/access/transactions", data=first).text
+    assert "has ended" in browser.get("/access/transactions/abort", params=first).text
+    second = question()
+    assert "is aborted" in browser.post("/access/transactions", data=second).text
+    assert "has ended" in browser.post("/access/transactions", data=second).text
+    hanging = {"partition": f"{topic}:0", "offset": "0"}
+    asked = browser.get("/access/transactions/abort", params=hanging).text
+    assert hidden_in(asked, "Abort the transaction") == hanging
     assert "There are none" in browser.get("/access/transactions?hanging=1").text
-    refused = browser.post(
-        "/access/transactions", data={"partition": f"{topic}:0", "offset": "0"}
-    ).text
+    refused = browser.post("/access/transactions", data=hanging).text
     assert "has no open transaction that starts at offset 0" in refused
 
 

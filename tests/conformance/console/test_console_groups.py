@@ -7,18 +7,23 @@ import json
 import re
 import time
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from typing import Final
 from urllib.parse import quote
 
 import pytest
 from command_line import CommandLine, Served, produce, unique
 from confluent_kafka import Consumer, Producer
+from page_forms import hidden_in
 from share_member import ShareMember
 from starlette.testclient import TestClient
 
+from raftlog.admin.queries.shares import set_share_offsets
+from raftlog.client.brokers import Brokers
 from raftlog.client.session import Session
 from raftlog.console.page import path_part
 from raftlog.console.server import make_app
+from raftlog.ids import TopicPartition
 from tests.waiting import eventually
 
 BASE: Final = "http://localhost:8080"
@@ -87,10 +92,12 @@ def test_offsets_are_reset_after_a_preview(
         "nothing was deleted"
         in browser.post(f"/groups/{group}/reset", data={"action": "delete", "name": "other"}).text
     )
-    assert (
-        "is deleted"
-        in browser.post(f"/groups/{group}/reset", data={"action": "delete", "name": group}).text
-    )
+    deletion = {"action": "delete", "name": group}
+    path = f"/groups/{group}/reset"
+    outdated = hidden_in(preview, "Delete the group") | deletion
+    assert "have changed since it was shown" in browser.post(path, data=outdated).text
+    present = hidden_in(browser.get(path).text, "Delete the group") | deletion
+    assert "is deleted" in browser.post(path, data=present).text
     assert browser.get(f"/groups/{group}").status_code == 404
 
 
@@ -102,6 +109,8 @@ def test_wrong_input_is_refused(browser: TestClient, cli: CommandLine, topic: st
         {"to": "offset", "value": "x"},
         {"to": "time", "value": "soon"},
         {"to": "x"},
+        {"to": "start", "value": "-1h"},
+        {"to": "forget", "value": "7"},
         {"to": "end", "topic": "missing"},
         {"to": "start", "topic": f"{topic}:9"},
     ):
@@ -235,3 +244,89 @@ def test_odd_names_in_addresses(
     answer = browser.get(f"/groups/{path_part(name)}")
     assert answer.status_code == 200
     assert f"<bdi>{html.escape(name)}</bdi>" in answer.text
+
+
+def test_an_old_preview_is_refused(browser: TestClient, cli: CommandLine, topic: str) -> None:
+    group = unique("moved")
+    path = f"/groups/{group}/reset"
+    given = {"to": "offset", "value": "10", "topic": topic}
+    plan = field_in(browser.get(path, params=given).text, "plan")
+    cli("groups", "reset-offsets", group, "-t", topic, "--to-offset", "15", "--execute")
+    assert "has changed since it was shown" in browser.post(path, data={"plan": plan}).text
+    assert {row["committed"] for row in cli.json("groups", "describe", group)["partitions"]} == {15}
+
+    path = f"/groups/{unique('new')}/reset"
+    plan = field_in(browser.get(path, params=given).text, "plan")
+    cli("topics", "delete", topic, "--yes")
+    cli("topics", "create", topic, "-p", "2")
+    assert "deleted or replaced" in browser.post(path, data={"plan": plan}).text
+
+
+def test_only_the_topic_and_records_that_were_shown_are_deleted(
+    browser: TestClient, cli: CommandLine, topic: str
+) -> None:
+    form = hidden_in(browser.get(f"/topics/{topic}/settings").text, "Delete the topic")
+
+    def delete(what: str) -> str:
+        fields = form | {"name": topic, "what": what}
+        return browser.post(f"/topics/{topic}/delete", data=fields).text
+
+    produce(cli.cluster, topic, {0: 3})
+    assert "Stop its producers" in delete("topic")
+    page = delete("records")
+    assert "written since are kept" in page
+    assert "deletes up to 3 records" in page
+
+    cli("topics", "delete", topic, "--yes")
+    cli("topics", "create", topic, "-p", "2")
+    produce(cli.cluster, topic, {0: 20, 1: 20})
+    for what in ("records", "topic"):
+        page = delete(what)
+        assert "deleted and created again" in page
+        assert "deletes up to 40 records" in page
+
+
+def test_settings_claim_and_accept_nothing_wrong(browser: TestClient, topic: str) -> None:
+    path = f"/topics/{topic}/settings"
+    browser.post(path, data={"name": "retention.ms", "value": "30d"})
+    assert "Nothing is set" not in browser.get(path, params={"search": "compression"}).text
+    assert "No setting matches" in browser.get(path, params={"search": "zzz"}).text
+    for answer in (
+        browser.post(path, data={"name": "cleanup.policy", "value": " "}),
+        browser.post("/create-topic", data={"name": unique("t"), "configs": "cleanup.policy="}),
+    ):
+        assert "an empty cleanup.policy" in answer.text
+
+
+def test_the_position_of_dead_letters_is_no_queue(
+    browser: TestClient, cli: CommandLine, topic: str
+) -> None:
+    group = f"{unique('billing')}.dead-letters"
+    with Brokers(Session(cli.cluster.bootstrap_servers, timeout_s=60)) as brokers:
+        set_share_offsets(brokers, group, {TopicPartition(topic, 0): 3})
+    eventually(lambda: group in browser.get("/groups?internal=1&sort=lag").text)
+    for path in ("/", f"/topics/{topic}/groups"):
+        assert group not in browser.get(path).text
+    for path in (f"/groups/{group}", f"/groups/{group}/reset?to=end"):
+        page = browser.get(path).text
+        assert "stores which dead letters" in page
+        assert 'name="plan"' not in page
+    refused = browser.post(f"/groups/{group}/reset", data={"action": "delete", "name": group})
+    assert "nothing was changed: raftlog keeps its own state" in refused.text
+
+
+@pytest.mark.skipif(not hasattr(time, "tzset"), reason="the time zone can't be changed")
+def test_the_time_of_a_reset_is_utc(browser: TestClient, cli: CommandLine) -> None:
+    name = unique("timed")
+    cli("topics", "create", name, "-p", "1")
+    noon = datetime.now(UTC).replace(hour=12, minute=0, second=0, microsecond=0) - timedelta(days=1)
+    produce(cli.cluster, name, {0: 5}, first_ms=int(noon.timestamp()) * 1000 - 3)
+    given = {"to": "time", "value": f"{noon:%Y-%m-%d %H:%M}", "topic": name}
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("TZ", "JST-9")
+            time.tzset()
+            page = browser.get(f"/groups/{name}/reset", params=given).text
+    finally:
+        time.tzset()
+    assert json.loads(field_in(page, "plan"))["moves"] == [[name, 0, None, 3]]

@@ -192,7 +192,7 @@ def test_only_confirmed_letters_are_dismissed_and_only_readers_see_them(
 
     page.goto(f"{path}?dismiss=1")
     answer = page.request.post(path, form={"end": "all"}, headers={"Sec-Fetch-Site": "same-origin"})
-    assert "press Dismiss again" in answer.text()
+    assert "press the button again" in answer.text()
     cli("acls", "allow", "ANONYMOUS", "describe", "--topic", f"dlq.{name}")
     enter(page, "Dismiss for good")
     expect(page.get_by_role("alert")).to_contain_text(f"dlq.{name}")
