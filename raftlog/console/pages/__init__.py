@@ -5,7 +5,8 @@ path. Start with `topics.py`.
 
     The cluster   overview, quorum (voters, links and history), broker
     Topics        topics, topic_summary, topic_settings, topic_changes, readers (a topic's groups)
-    Records       records (a list), record (one record, and sending), current_rows, sql, schemas
+    Records       records (a list), live (its new rows), record (one record, and sending),
+                  current_rows, sql, schemas
     Groups        groups, group, deliveries (of a queue)
     The pipeline  pipeline (the map), jobs, owner (of a topic or a group)
     Access        users, acls, quotas, transactions
@@ -23,6 +24,7 @@ from . import (
     group,
     groups,
     jobs,
+    live,
     overview,
     owner,
     pipeline,
@@ -49,6 +51,7 @@ PAGES: Final = (
     owner,
     broker,
     *TOPICS,
+    live,
     current_rows,
     sql,
     groups,

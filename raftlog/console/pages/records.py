@@ -21,7 +21,7 @@ from raftlog.admin.queries.partitions import Choice, choose_partitions, parse_nu
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.time_arguments import parse_timestamp
-from raftlog.ids import TopicPartition
+from raftlog.ids import TopicPartition, format_uuid
 from raftlog.pipeline.results import has_versions
 from raftlog.records.batch_fetcher.single_fetch import Skipped
 from raftlog.records.record_reader.field_names import FieldNames
@@ -52,7 +52,6 @@ from ..rows import Rows
 RECORDS_PER_PAGE: Final = 50
 # After this time, the page shows what was found and a link to continue.
 SEARCH_S: Final = 3.0
-LIVE_S: Final = 1.0
 KIND_S: Final = 30.0
 NEWEST: Final = "newest"
 OLDEST: Final = "oldest"
@@ -207,6 +206,7 @@ async def records(request: Request) -> Response:
         request,
         "pages/records.html",
         topic={"topic": query.topic},
+        topic_id=await cluster.ask(topic_id_of, query.topic),
         query=query,
         given=request.query_params,
         partitions=partitions,
@@ -241,30 +241,10 @@ async def is_versioned(request: Request, topic: str, rows: Rows | None = None) -
     )
 
 
-async def newer(request: Request) -> Response:
-    """Render the rows written since the page was loaded. A live page polls this."""
-    query = parse_query(request)
-    _, bounds = await cluster_of(request).ask(bounds_for, query)
-    rows = Rows(await decoder_of(request, query.topic), query.columns)
-    found = await read(
-        request,
-        # Any value of `before` makes the query read the newest records first.
-        query._replace(before={}),
-        bounds,
-        count=RECORDS_PER_PAGE,
-        seconds=LIVE_S,
-        rows=rows,
-    )
-    table = await cluster_of(request).run(lambda _session: table_of(request, query, found, rows))
-    return await render_aside(
-        request,
-        "pages/record_rows.html",
-        topic={"topic": query.topic},
-        found=found,
-        odd={},
-        ends=ends_of(bounds),
-        **table,
-    )
+def topic_id_of(brokers: Brokers, topic: str) -> str:
+    """Return the id by which Live tells a topic from a later one with the same name."""
+    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+    return "" if found.topic_id is None else format_uuid(found.topic_id)
 
 
 def table_of(request: Request, query: Query, found: Found, rows: Rows) -> dict[str, Any]:
@@ -423,7 +403,6 @@ def neighbour(request: Request, **place: str) -> str:
 
 ROUTES: Final = (
     Route("/topics/{topic}", records),
-    Route("/topics/{topic}/newer", newer),
     Route("/topics/{topic}/export.{form}", export),
     Route("/topics/{topic}/columns.csv", export_columns),
 )

@@ -1,15 +1,13 @@
 // The list of records: opens a record in its place, and adds new ones while it is live.
+import { parsed, repeat, request, showFresh, showLate, showStale } from "./stale.js";
 
+const SOURCE = "live";
 const LIVE_MS = 1000;
+const LATE_MS = 5000;
 const ROWS_MAX = 500;
 
 const table = document.querySelector("table.records");
 const body = table.tBodies[0];
-
-async function brought(address) {
-  const response = await fetch(address, { headers: { "X-Refresh": "1" }, redirect: "manual" });
-  return new DOMParser().parseFromString(await response.text(), "text/html");
-}
 
 // A click on a row opens it. The link in it leads to the page of the record, for another tab.
 body.addEventListener("click", async (event) => {
@@ -21,47 +19,76 @@ body.addEventListener("click", async (event) => {
     row.nextElementSibling.remove();
     return;
   }
-  const page = await brought(row.querySelector("a").href);
   const opened = document.createElement("tr");
   opened.className = "opened";
   const cell = opened.insertCell();
   cell.colSpan = table.tHead.rows[0].cells.length;
-  cell.append(page.getElementById("record") ?? page.getElementById("problem") ?? "");
+  cell.append("Reading the record …");
   row.after(opened);
+  const { text, reason } = await request(row.querySelector("a").href);
+  if (reason) cell.replaceChildren(Object.assign(document.createElement("p"), { className: "message bad", textContent: reason }));
+  else cell.replaceChildren(parsed(text).getElementById("record"));
 });
 
 const button = document.getElementById("live");
-let timer = 0;
+let isLive = false;
 
-async function live() {
-  try {
-    const page = document.hidden ? null : await brought(`${table.dataset.live}&after=${table.dataset.ends}`);
-    const found = page?.getElementById("new");
-    if (found) {
-      table.dataset.ends = found.dataset.ends;
-      for (const row of found.rows) row.classList.add("new");
-      if (found.rows.length) body.querySelector("tr:not([id]):not(.opened)")?.remove();
-      body.prepend(...found.rows);
-      while (body.rows.length > ROWS_MAX) body.rows[body.rows.length - 1].remove();
-    }
-  } catch {
-    // The next request may succeed.
+// One loop calls this as long as the page is open, so two requests never start from the same position.
+async function poll() {
+  if (!isLive) return;
+  const late = setTimeout(() => isLive && showLate(SOURCE), LATE_MS);
+  const { text, reason, status } = await request(`${table.dataset.live}&after=${table.dataset.ends}&topic_id=${body.dataset.topicId}`);
+  clearTimeout(late);
+  if (!isLive) return;
+  if (!reason) {
+    add(parsed(text).getElementById("new"));
+    showFresh(SOURCE);
+  } else if (status === 0 || status >= 500) {
+    showStale(reason, SOURCE);
+  } else {
+    setLive(false);
+    showStale(`Live has stopped: ${reason}`, SOURCE);
   }
-  if (button.getAttribute("aria-pressed") === "true") timer = setTimeout(live, LIVE_MS);
 }
 
-function set(isLive) {
+function add(found) {
+  table.dataset.ends = found.dataset.ends;
+  if (!found.rows.length) return;
+  for (const row of found.rows) row.classList.add("new");
+  body.querySelector(":scope > tr:not([id], .opened, .gap)")?.remove(); // It says that there are no records.
+  body.prepend(...found.rows);
+  if (body.rows.length <= ROWS_MAX) return;
+  while (body.rows.length > ROWS_MAX) body.lastElementChild.remove();
+  continueBelowLastRow();
+}
+
+// Makes "Older" begin with the rows that were removed from the list. The page's own link would skip them.
+function continueBelowLastRow() {
+  const offsets = new Map(table.dataset.ends.split("-").map((end) => end.split(".")));
+  for (const row of body.querySelectorAll(":scope > tr[id]")) offsets.set(...row.id.slice(1).split("-"));
+  const address = new URL(location.href);
+  address.searchParams.delete("live");
+  address.searchParams.set("before", [...offsets].map((pair) => pair.join(".")).join("-"));
+
+  const pager = document.querySelector("#records .pager");
+  pager.querySelector("span").textContent = `Live keeps the newest ${ROWS_MAX} rows.`;
+  const older = pager.querySelector("nav a") ?? pager.querySelector("nav").appendChild(document.createElement("a"));
+  older.textContent ||= "Older";
+  older.href = address;
+}
+
+function setLive(isOn) {
+  isLive = isOn;
   button.setAttribute("aria-pressed", String(isLive));
   const address = new URL(location.href);
   if (isLive) address.searchParams.set("live", "1");
   else address.searchParams.delete("live");
   history.replaceState(null, "", address);
-  clearTimeout(timer);
-  if (isLive) live();
 }
 
 if (button) {
   button.hidden = false;
-  button.addEventListener("click", () => set(button.getAttribute("aria-pressed") !== "true"));
-  if (new URLSearchParams(location.search).has("live")) set(true);
+  button.addEventListener("click", () => setLive(!isLive));
+  if (new URLSearchParams(location.search).has("live")) setLive(true);
+  repeat(poll, SOURCE, { pauseMs: LIVE_MS });
 }
