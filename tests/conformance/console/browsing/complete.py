@@ -12,7 +12,7 @@ from raftlog.testing import Cluster
 class Checks:
     def test_live_shows_each_record_once_or_a_gap(self, cluster: Cluster, page: Page) -> None:
         topic = unique("live")
-        live = page.get_by_role("button", name="Live")
+        live = page.locator("#live")
         rows = page.locator("table.records tr[id]")
         with Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
             admin.create_topic(topic, partitions=1)
@@ -29,15 +29,13 @@ class Checks:
             expect(rows).to_have_count(100)
 
             for count, newest in ((200, 299), (200, 499), (50, 549)):
-                live.click()
                 admin.produce(topic, [b"x"] * count)
-                live.click()
                 expect(rows.first).to_have_id(f"r0-{newest}")
 
         shown = rows.evaluate_all("rows => rows.map(row => row.id)")
         assert shown == [f"r0-{offset}" for offset in range(549, 49, -1)]
         expect(page.locator(".pager")).to_contain_text("Live keeps the newest 500 rows")
-        page.get_by_role("link", name="Older").click()
+        page.locator(".pager a", has_text="Older").click()
         expect(rows.first).to_have_id("r0-49")
 
     def test_live_says_why_it_is_not_current(self, cluster: Cluster, page: Page) -> None:
@@ -56,4 +54,4 @@ class Checks:
             admin.delete_topic(topic)
 
         expect(body).to_contain_text("Live has stopped", use_inner_text=True)
-        expect(page.get_by_role("button", name="Live")).to_have_attribute("aria-pressed", "false")
+        expect(page.locator("#live")).to_have_attribute("aria-pressed", "false")
