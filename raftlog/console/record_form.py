@@ -1,12 +1,13 @@
 """Converts a record to the fields of a form, and back.
 
-Fields that are not changed keep their bytes, apart from the spaces in JSON.
+A key, value or header that the user does not change keeps its bytes.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -22,6 +23,10 @@ BASE64: Final = "base64:"
 COMPACT: Final = "compact"
 ONE_LINE: Final = "line"
 INDENTS: Final = {COMPACT: -1, ONE_LINE: 0}
+# A header whose name is a JSON string: the name, and the rest of the line.
+QUOTED_HEADER: Final = re.compile(r'\s*("(?:[^"\\]|\\.)*")\s*(:.*)?')
+# The fields that together describe the value.
+VALUE_FIELDS: Final = ("value", "value_base64", "no_value", "as_typed")
 
 
 def fields_of_record(record: Consumed) -> dict[str, str]:
@@ -34,38 +39,67 @@ def fields_of_record(record: Consumed) -> dict[str, str]:
         text = None if content is None or getattr(record, f"{name}_problem") else text_of(content)
         if name == "key" and text is not None and "\n" in text:  # Its field has one line.
             text = None
-        if content is None:
-            fields[f"no_{name}"] = "on"
-        elif text is None:
-            fields |= {name: base64.b64encode(content).decode(), f"{name}_base64": "on"}
-        else:
+        if text is not None:
             fields[name] = text
+        elif content is not None:
+            fields |= {name: base64.b64encode(content).decode(), f"{name}_base64": "on"}
+    if record.key == b"":
+        fields["empty_key"] = "on"
+    if record.value is None:
+        fields["no_value"] = "on"
     layout = "" if "value_base64" in fields else layout_of(record.value or b"")
     if layout:
         fields |= {"value": indented_json(record.value or b"").decode(), "layout": layout}
     return fields
 
 
-def record_of_fields(fields: Mapping[str, str]) -> Record:
-    """The record that a form describes. Raises InvalidArgument."""
+def record_of_fields(fields: Mapping[str, str], original: Consumed | None = None) -> Record:
+    """The record that a form describes. Raises InvalidArgument.
+
+    `original` is the record from which the form was filled in.
+    """
     partition = fields.get("partition", "").strip()
     if partition and not (partition.isdecimal() and len(partition) < 10):
         raise InvalidArgument(f"partition {partition!r} is not a whole number")
-    value = content_of(fields, "value")
-    if value is not None and fields.get("layout") in INDENTS and "as_typed" not in fields:
-        value = laid_out(value, INDENTS[fields["layout"]])
     headers = [
         header_of_line(line) for line in fields.get("headers", "").split("\n") if line.strip()
     ]
     return Record(
-        content_of(fields, "key"), value, headers, int(partition) if partition else ANY_PARTITION
+        key_of(fields),
+        value_of(fields, original),
+        headers,
+        int(partition) if partition else ANY_PARTITION,
     )
 
 
-def content_of(fields: Mapping[str, str], name: str) -> bytes | None:
-    """The key or the value. Raises InvalidArgument."""
-    if f"no_{name}" in fields:
+def key_of(fields: Mapping[str, str]) -> bytes | None:
+    """Return the key, or None if none is typed. Raises InvalidArgument."""
+    key = content_of(fields, "key")
+    if "empty_key" not in fields:
+        return key or None
+    if key:
+        raise InvalidArgument('a key is typed, but "an empty key" is ticked; clear one of them')
+    return b""
+
+
+def value_of(fields: Mapping[str, str], original: Consumed | None) -> bytes | None:
+    """Return the value, or None for a tombstone. Raises InvalidArgument."""
+    shown = {} if original is None else fields_of_record(original)
+    changed = {name for name in VALUE_FIELDS if fields.get(name, "") != shown.get(name, "")}
+    if original is not None and not changed:
+        return original.value
+    if "no_value" in fields:
+        if fields.get("value") and "value" in changed:
+            raise InvalidArgument('a value is typed, but "no value" is ticked; clear one of them')
         return None
+    value = content_of(fields, "value")
+    if fields.get("layout") in INDENTS and fields.keys().isdisjoint(("as_typed", "value_base64")):
+        return laid_out(value, INDENTS[fields["layout"]])
+    return value
+
+
+def content_of(fields: Mapping[str, str], name: str) -> bytes:
+    """The bytes that are typed as the key or the value. Raises InvalidArgument."""
     text = fields.get(name, "")
     return bytes_of(text, f"the {name}") if f"{name}_base64" in fields else text.encode()
 
@@ -79,7 +113,12 @@ def bytes_of(text: str, what: str) -> bytes:
 
 
 def line_of_header(name: str, value: bytes | None) -> str:
-    """`name: value`, or only the name of a header without a value."""
+    """`name: value`, or only the name of a header without a value.
+
+    A name that would be read in another way is written as a JSON string.
+    """
+    if not name or name != name.strip() or not name.isprintable() or ":" in name or '"' in name:
+        name = json.dumps(name, ensure_ascii=not name.isprintable())
     if value is None:
         return name
     text = text_of(value)
@@ -94,9 +133,17 @@ def line_of_header(name: str, value: bytes | None) -> str:
 
 def header_of_line(line: str) -> tuple[str, bytes | None]:
     """Parse a line that `line_of_header` writes. Raises InvalidArgument."""
-    name, separator, value = (part.strip() for part in line.partition(":"))
-    if not name or "\0" in name:
-        raise InvalidArgument(f"the header {line!r} is not like name: value")
+    problem = InvalidArgument(f'the header {line!r} is not like name: value, or "na:me": value')
+    if quoted := QUOTED_HEADER.fullmatch(line):
+        try:
+            name = json.loads(quoted[1])
+        except ValueError:
+            raise problem from None
+        _, separator, value = (part.strip() for part in (quoted[2] or "").partition(":"))
+    else:
+        name, separator, value = (part.strip() for part in line.partition(":"))
+        if not name or name.startswith('"'):
+            raise problem
     if not separator:
         return name, None
     if value.startswith(BASE64):

@@ -34,7 +34,7 @@ from raftlog.ids import TopicPartition
 from raftlog.records.text.record_types import Consumed
 
 HEADERS = st.tuples(
-    st.from_regex(r"[a-zA-Z0-9._-]{1,12}", fullmatch=True),
+    st.text(max_size=12) | st.text('a:" \\\n', max_size=5),
     st.none() | st.binary(max_size=12) | st.text(max_size=12).map(str.encode),
 )
 
@@ -148,6 +148,47 @@ def test_a_record_that_nobody_changes(
 ) -> None:
     again = record_of_fields(fields_of_record(Consumed("t", 0, 0, 0, key, value, headers)))
     assert (again.key, again.value, again.headers) == (key, value, headers)
+
+
+@pytest.mark.parametrize("value", [b'{"a" :1,  "b":"\\u00fc\\/"} ', b"[1,2, 3]", b"", None])
+def test_an_untouched_value_keeps_its_bytes(value: bytes | None) -> None:
+    original = Consumed("t", 0, 0, 0, b"k", value, [])
+    fields = fields_of_record(original) | {"key": "other", "headers": "a: b"}
+    assert record_of_fields(fields, original)[:3] == (b"other", value, [("a", b"b")])
+
+
+@pytest.mark.parametrize(
+    ("fields", "sent"),
+    [
+        ({"key": "", "value": ""}, (None, b"", [])),
+        ({"key": "", "key_base64": "on", "no_value": "on"}, (None, None, [])),
+        ({"empty_key": "on", "value": "v"}, (b"", b"v", [])),
+        ({"value": "AAE=", "value_base64": "on", "layout": "line"}, (None, b"\0\1", [])),
+        ({"headers": 'a:b: c\n"a:b": c'}, (None, b"", [("a", b"b: c"), ("a:b", b"c")])),
+    ],
+)
+def test_what_a_form_sends(fields: dict[str, str], sent: tuple[object, ...]) -> None:
+    assert record_of_fields(fields)[:3] == sent
+
+
+@pytest.mark.parametrize(
+    ("fields", "problem"),
+    [
+        ({"key": "k", "empty_key": "on"}, "a key is typed"),
+        ({"value": "v", "no_value": "on"}, "a value is typed"),
+        ({"headers": '"a: b'}, "is not like name: value"),
+        ({"headers": '"\\x": b'}, "is not like name: value"),
+    ],
+)
+def test_typed_text_is_not_dropped(fields: dict[str, str], problem: str) -> None:
+    with pytest.raises(InvalidArgument, match=problem):
+        record_of_fields(fields)
+
+
+def test_one_tick_makes_a_record_a_tombstone() -> None:
+    original = Consumed("t", 0, 0, 0, b"k", b'{"a":1}', [])
+    fields = fields_of_record(original) | {"no_value": "on"}
+    assert record_of_fields(fields, original).value is None
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starlette.requests import Request
@@ -12,7 +11,7 @@ from starlette.routing import Route
 
 from raftlog.admin.connected import connect
 from raftlog.admin.queries.offsets import OFFSET_MAX
-from raftlog.client.errors import ClientError, NotFound
+from raftlog.client.errors import ClientError, InvalidArgument, NotFound
 from raftlog.client.session import Session
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
@@ -121,10 +120,10 @@ async def record(request: Request) -> Response:
 
 
 async def send_again(request: Request) -> Response:
-    """Write the same bytes once more, to the partition that the key belongs to."""
+    """Write the same bytes once more, to the same partition."""
     found = await find(request, *place_of(request))
     place = await cluster_of(request).run(
-        send, found.topic, Record(found.key, found.value, found.headers)
+        send, found.topic, Record(found.key, found.value, found.headers, found.partition)
     )
     return done(
         path_of(found.topic, place),
@@ -150,11 +149,10 @@ async def send_new(request: Request) -> Response:
     registry = await registry_of(request) if "encode" in fields else None
     like = place_in(request, LIKE)
     try:
-        new = await cluster.run(lambda _session: record_of_fields(fields))
+        original = await original_of(request, fields)
+        shown = None if original is None else original.shown
+        new = await cluster.run(lambda _session: record_of_fields(fields, shown))
         if registry is not None:
-            original = None
-            with suppress(ClientError):  # It was deleted meanwhile.
-                original = await opened(request, *like) if like else None
             new = await cluster.run(
                 encoded_like,
                 registry,
@@ -163,6 +161,9 @@ async def send_new(request: Request) -> Response:
                 original,
                 as_bytes=[name for name in fields if name.endswith("_base64")],
             )
+        # The original's producer may have used any partitioner, or none.
+        if original is not None and new.key == original.raw.key and new.partition == ANY_PARTITION:
+            new = new._replace(partition=original.raw.partition)
         place = await cluster.run(send, topic, new)
     except ClientError as error:
         return await show_form(request, fields, problem=str(error), is_decoded=registry is not None)
@@ -172,6 +173,26 @@ async def send_new(request: Request) -> Response:
         like_partition, like_offset = like
         path += f"?{REPLACED}={like_partition}/{like_offset}"
     return done(path, "The record was written")
+
+
+async def original_of(request: Request, fields: Mapping[str, str]) -> Opened | None:
+    """Return the record from which the form was filled in, or None. Raises ClientError.
+
+    If that record is gone, the user must choose the partition.
+    """
+    like = place_in(request, LIKE)
+    if like is None:
+        return None
+    try:
+        return await opened(request, *like)
+    except NotFound as error:
+        if fields.get("partition", "").strip():
+            return None
+        partition, _ = like
+        raise ClientError(
+            f"{error}. Its exact bytes and its partition can't be kept. "
+            f"To send the form as it is, type a partition: the original was in {partition}"
+        ) from None
 
 
 def encoded_like(
@@ -185,9 +206,9 @@ def encoded_like(
 ) -> Record:
     """Encode a record with the schemas of its original, or else with the newest ones.
 
-    An unchanged key keeps its bytes, and therefore its partition. A key or value that could not be
-    decoded is not encoded if the form gives it in base64. `as_bytes` has the names of the form's
-    fields that say so. Raises ClientError.
+    An unchanged key or value keeps its bytes. One that could not be decoded is not encoded if the
+    form gives it in base64. `as_bytes` has the names of the form's fields that say so. Raises
+    ClientError.
     """
     from raftlog.records.schemas.conversion import PARTS, encoded
 
@@ -200,15 +221,22 @@ def encoded_like(
     if not any(schemas.values()):
         raise ClientError(f"the schema registry has no schema for the records of {topic}")
     if original is not None:
-        if new.key == original.shown.key:
-            new = new._replace(key=original.raw.key, as_bytes=("key",))
-        kept = (
-            part
-            for part in PARTS
-            if getattr(original.shown, f"{part}_problem") and f"{part}_base64" in as_bytes
-        )
-        new = new._replace(as_bytes=(*new.as_bytes, *kept))
+        for part in PARTS:
+            if is_unchanged(part, new, original.shown):
+                new = new._replace(**{part: getattr(original.raw, part)})
+            elif not (getattr(original.shown, f"{part}_problem") and f"{part}_base64" in as_bytes):
+                continue
+            new = new._replace(as_bytes=(*new.as_bytes, part))
     return next(encoded(registry.codec, [new], topic, schemas, None))
+
+
+def is_unchanged(part: Part, new: Record, shown: Consumed) -> bool:
+    """True if the key or the value is as it was shown, and so is a header that names its schema."""
+    from raftlog.records.schemas.codec import header_of
+
+    header = header_of(part)
+    has_same_schema = dict(new.headers).get(header) == dict(shown.headers).get(header)
+    return has_same_schema and getattr(new, part) == getattr(shown, part)
 
 
 async def show_form(
@@ -221,6 +249,7 @@ async def show_form(
         status=400 if problem else 200,
         topic={"topic": topic},
         given=given,
+        like=place_in(request, LIKE),
         problem=problem,
         has_schema=is_decoded or await has_schema(request, topic),
     )
@@ -231,6 +260,13 @@ def send(session: Session, topic: str, record: Record) -> tuple[int, int]:
 
     Returns its partition and offset. Raises ClientError.
     """
+    for name, _ in record.headers:
+        # librdkafka cuts a name at a null character, and takes only UTF-8.
+        if "\0" in name or name.encode(errors="replace").decode() != name:
+            raise InvalidArgument(
+                f"the header {name!r} can't be sent unchanged, because its name has a null "
+                "character or is not UTF-8; rename or remove it in the form"
+            )
     new = NewRecord(
         record.value,
         key=record.key,

@@ -305,7 +305,6 @@ def test_records_with_a_schema(admin_cluster: Served, topic: str) -> None:
             send(
                 browser,
                 topic,
-                no_key="on",
                 value='{"id": 9007199254740995, "item": "milk"}',
                 encode="on",
                 partition="0",
@@ -313,7 +312,7 @@ def test_records_with_a_schema(admin_cluster: Served, topic: str) -> None:
             assert "9007199254740995" in browser.get(f"/topics/{topic}/records/0/1").text
             refused = browser.post(
                 f"/topics/{topic}/send",
-                data={"no_key": "on", "value": '{"id": "x"}', "encode": "on"},
+                data={"value": '{"id": "x"}', "encode": "on"},
             )
             assert refused.status_code == 400
             assert "does not fit schema" in refused.text

@@ -183,7 +183,7 @@ def test_from_a_corrected_record_to_the_groups_that_have_to_skip_it(
     assert '<td class="number">2</td>' in readers
     sent = browser.post(
         f"/topics/{topic}/send?like=0/11",
-        data={"value": '{"id": 11, "total": 11.5}', "no_key": "on"},
+        data={"value": '{"id": 11, "total": 11.5}'},
     )
     assert sent.url.path == f"/topics/{topic}/records/0/12"
     assert "The old record is still in the topic" in sent.text

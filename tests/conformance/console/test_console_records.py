@@ -15,7 +15,7 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from registries import small_registry
 from starlette.testclient import TestClient
 
-from raftlog import Reject, work
+from raftlog import Admin, Reject, work
 from raftlog.client.session import Session
 from raftlog.console.server import make_app
 from raftlog.testing import Cluster
@@ -59,19 +59,21 @@ def write(cli: CommandLine, topic: str, value: bytes, **more: Any) -> None:
     assert producer.flush(TIMEOUT_S) == 0
 
 
-def submitted(browser: TestClient, topic: str, **changes: str) -> dict[str, str]:
-    """Open the first record in the form, and send it as a browser would.
+def submitted(
+    browser: TestClient, topic: str, offset: int = 0, /, **changes: str
+) -> dict[str, str]:
+    """Open a record of partition 0 in the form, and send it as a browser would.
 
     Returns what the form had.
     """
-    page = browser.get(f"/topics/{topic}/send?like=0/0").text
+    page = browser.get(f"/topics/{topic}/send?like=0/{offset}").text
     found = re.findall(r'name="(key|layout)" value="([^"]*)"', page) + re.findall(
         r'<textarea name="(\w+)"[^>]*>\n(.*?)</textarea>', page, re.DOTALL
     )
     fields = {name: html.unescape(text) for name, text in found} | dict.fromkeys(
         re.findall(r'name="(\w+)" checked', page), "on"
     )
-    answer = browser.post(f"/topics/{topic}/send?like=0/0", data=fields | changes)
+    answer = browser.post(f"/topics/{topic}/send?like=0/{offset}", data=fields | changes)
     assert answer.status_code == 200, answer.text
     return fields
 
@@ -117,6 +119,54 @@ def test_a_record_is_sent_again_with_its_own_schemas(
     first, same, other = stored(cli, topic)
     assert same == first
     assert other == first | {"key": first["key"].replace("anna", "beth")}
+
+
+def test_an_untouched_value_is_not_encoded_again(
+    browser: TestClient, cli: CommandLine, registry: str, topic: str
+) -> None:
+    numbers = registered(registry, f"{topic}-value", {"type": "array", "items": "int"})
+    in_two_blocks = numbers + b"\2\2\2\4\0"
+    write(cli, topic, in_two_blocks)
+    submitted(browser, topic, key="k")
+    with Admin(cli.cluster.bootstrap_servers) as admin:
+        sent = [(each.key, each.value) for each in admin.consume(topic)]
+    assert sent == [(None, in_two_blocks), (b"k", in_two_blocks)]
+
+
+def test_an_unchanged_key_keeps_its_partition(browser: TestClient, cli: CommandLine) -> None:
+    topic = unique("placed")
+    cli("topics", "create", topic, "-p", "6")
+    # No partitioner puts all of these keys into one partition.
+    keys = [None, b"", b"k1", b"k2", b"\xff"]
+    headers = [("a:b", b"c"), (" a\n", None), ("", b""), ("a", b" b\r")]
+    for key in keys:
+        write(cli, topic, b'{"a" :"\\u00fc"}', key=key, headers=headers, partition=0)
+    for offset in range(len(keys)):
+        assert browser.post(f"/topics/{topic}/records/0/{offset}").status_code == 200
+        submitted(browser, topic, offset)
+    records = stored(cli, topic)
+    originals = records[: len(keys)]
+    assert records[len(keys) :] == [each for each in originals for _ in range(2)]
+
+    submitted(browser, topic, partition="4")
+    assert originals[0] | {"partition": 4} in stored(cli, topic)
+
+
+def test_a_form_whose_original_is_gone(browser: TestClient, topic: str) -> None:
+    address = f"/topics/{topic}/send?like=0/7"
+    refused = browser.post(address, data={"value": "typed"})
+    assert refused.status_code == 400
+    assert "type a partition: the original was in 0" in refused.text
+    assert "typed</textarea>" in refused.text
+    sent = browser.post(address, data={"value": "typed", "partition": "0"})
+    assert sent.url.path == f"/topics/{topic}/records/0/0"
+
+
+@pytest.mark.parametrize("name", ["a\0b", '"a\\u0000b"', '"\\udcff"'], ids=ascii)
+def test_a_header_that_would_change_is_refused(browser: TestClient, topic: str, name: str) -> None:
+    refused = browser.post(f"/topics/{topic}/send", data={"headers": f"{name}: c"})
+    assert refused.status_code == 400
+    assert "rename or remove it" in refused.text
 
 
 def test_a_record_that_cannot_be_decoded_is_shown_with_the_reason(
