@@ -1,19 +1,28 @@
-"""`raftlog.work` on Apache Kafka 4.4, which has no backoff. `raftlog http` shares the node."""
+"""`raftlog.work` on Apache Kafka 4.4, which has no backoff.
+
+`raftlog http` and the console share the node.
+"""
 
 from __future__ import annotations
 
+import os
+import re
+import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from starlette.testclient import TestClient
 
 from raftlog import Admin, ClientError, Reject, work
+from raftlog.client.session import Session
+from raftlog.console.server import make_app
 from raftlog.testing import Cluster
 from tests.jobs.http.senders.traffic import check_http_input
 from tests.jobs.mirror.mirror_helpers import Pair
-from tests.kafka_node import running_kafka
+from tests.kafka_node import JAVA, running_kafka
 from tests.waiting import eventually
 from tests.workers.deployments import check_deployments
 from tests.workers.later import check_jobs_for_later
@@ -24,6 +33,13 @@ from tests.workers.workers import working
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with running_kafka(tmp_path_factory.mktemp("kafka")) as address:
         yield address
+
+
+@pytest.fixture
+def console(servers: str) -> Iterator[TestClient]:
+    app = make_app(Session(servers, timeout_s=60))
+    with TestClient(app, base_url="http://localhost:8080") as client:
+        yield client
 
 
 def check_move_to_raftlog(servers: str) -> None:
@@ -86,3 +102,70 @@ def test_an_outage_and_a_slow_job_cost_nothing(
 def test_records_arrive_over_http(servers: str, tmp_path: Path) -> None:
     with Admin(servers, timeout_s=60) as admin:
         check_http_input(servers, admin, tmp_path)
+
+
+@pytest.mark.long
+def test_the_console_keeps_the_partitions_of_a_java_producer(
+    servers: str, console: TestClient
+) -> None:
+    keys = [f"k{number}" for number in range(6)]
+    producer = [
+        *JAVA,
+        "-cp",
+        os.environ["KAFKA_CLASSPATH"],
+        "org.apache.kafka.tools.ConsoleProducer",
+    ]
+    producer += ["--bootstrap-server", servers, "--topic", "placed"]
+    producer += ["--reader-property", "parse.key=true"]
+    with Admin(servers, timeout_s=60) as admin:
+        admin.create_topic("placed", partitions=6)
+        lines = "".join(f"{key}\tnew\n" for key in keys)
+        subprocess.run(producer, input=lines, text=True, check=True, timeout=120)
+        originals = {each.key: each for each in admin.consume("placed")}
+        assert len(originals) == len(keys)
+
+        for key in keys:
+            original = originals[key.encode()]
+            place = f"{original.partition}/{original.offset}"
+            console.post(f"/topics/placed/records/{place}")
+            console.post(f"/topics/placed/send?like={place}", data={"key": key, "value": "paid"})
+            console.post("/topics/placed/send", data={"key": key, "value": "shipped"})
+        records = list(admin.consume("placed"))
+    for stored_key, original in originals.items():
+        history = [(each.partition, each.value) for each in records if each.key == stored_key]
+        values = (b"new", b"new", b"paid", b"shipped")
+        assert history == [(original.partition, value) for value in values]
+
+
+@pytest.mark.long
+def test_the_pages_of_the_console(servers: str, console: TestClient) -> None:
+    console.post("/create-topic", data={"name": "shown", "partitions": "1"})
+    for state in ("new", "paid"):
+        sent = console.post("/topics/shown/send", data={"value": f'{{"state": "{state}"}}'})
+        assert "The record was written" in sent.text
+    with Admin(servers, timeout_s=60) as admin:
+        assert len(list(admin.consume("shown", group="viewers"))) == 2
+
+    topic_pages = ("partitions", "settings", "groups", "summary", "send", "records/0/1")
+    expected = {f"/topics/shown/{page}": "shown" for page in topic_pages} | {
+        "/": "Overview",
+        "/attention": "",
+        "/pipeline": "Pipeline",
+        "/cluster": "Cluster",
+        "/brokers/1": servers,
+        "/topics": "/topics/shown",
+        "/topics/shown/export.jsonl": "paid",
+        "/groups": "/groups/viewers",
+        "/groups/viewers": "/topics/shown",
+        "/groups/viewers/reset": "Preview",
+        "/jobs": "Jobs",
+        "/access": "Users",
+        "/access/acls": "no authorizer",
+        "/access/quotas": "Quotas",
+        "/access/transactions": "Transactions",
+    }
+    for path, text in expected.items():
+        answer = console.get(path)
+        assert (answer.status_code, text in answer.text) == (200, True), (path, answer.text)
+    found = console.get("/topics/shown", params={"where": "state=paid"}).text
+    assert re.findall(r'<tr id="r(\d+-\d+)"', found) == ["0-1"]

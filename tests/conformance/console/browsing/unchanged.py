@@ -27,8 +27,7 @@ class Checks:
             ]
             admin.produce(topic, originals)
             for offset in range(len(contents)):
-                page.goto(f"/topics/{topic}/records/5/{offset}")
-                page.get_by_role("link", name="Change and send").click()
+                page.goto(f"/topics/{topic}/send?like=5/{offset}")
                 send_form(page)
             found = [
                 (each.partition, each.key, each.value, list(each.headers))
