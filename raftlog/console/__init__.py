@@ -52,8 +52,8 @@ instead of `cluster.known`, and ends with `done`, which redirects to a page with
 `ClientError` becomes an error page, or a message in the same page.
 
 Text in templates is always escaped, and no page has inline scripts or styles. An element with an
-`id` and `data-refresh="5"` is reloaded every 5 seconds. Each link to a page or file begins with
-`{{ root }}`.
+`id` and `data-refresh="5"` is reloaded every 5 seconds. If that fails, `static/stale.js` dims the
+page and shows the reason. Each link to a page or file begins with `{{ root }}`.
 
 The console uses Starlette and renders pages on the server. Compared with NiceGUI, it adds 7 MB to
 an installation instead of 103 MB, starts in half of the time, and sends 15 kB for a list of 10,000

@@ -33,8 +33,11 @@ EVIDENCE_FRESH_S: Final = 0.5
 # An answer stays fresh for at least this multiple of the time that it took, because slow requests
 # are expensive for the cluster too.
 PAUSE_FACTOR: Final = 10
-# A stale answer is shown during its refresh, for this long beyond the time that it took. So an open
-# page does not wait, and a later visit does not show what the last one saw.
+# A page waits this long for the refresh of a stale answer. Otherwise an open page would always be
+# one poll behind.
+REFRESH_WAIT_S: Final = 0.5
+# A stale answer is shown during a slower refresh, for this long beyond the time that it took. So an
+# open page does not wait, and a later visit does not show what the last one saw.
 STALE_S: Final = 10.0
 
 T = TypeVar("T")
@@ -119,20 +122,10 @@ class Cluster:
         """Return the cached result of `function(brokers, …)`, and refresh it after `fresh_s`.
 
         `name` is the cache key, and must identify the function and its arguments. A stale result is
-        returned while the refresh runs, so that users rarely wait for a slow request. Raises
-        ClientError.
+        returned only while a slow refresh runs, so that users rarely wait for a slow request.
+        Raises ClientError.
         """
-        found = self._answers.get(name)
-        if found is not None:
-            age_s = time.monotonic() - found.at_s
-            fresh_for_s = max(fresh_s, PAUSE_FACTOR * found.took_s)
-            if age_s >= fresh_for_s:
-                self._ask_once(name, function, *arguments)
-            if age_s < fresh_for_s + found.took_s + STALE_S:
-                return found.value  # type: ignore[no-any-return]
-        # Other pages may wait for the same request, so this caller must not cancel it.
-        answer = await asyncio.shield(self._ask_once(name, function, *arguments))
-        return answer.value  # type: ignore[no-any-return]
+        return await self._known(name, function, arguments, fresh_s=fresh_s, wait_s=REFRESH_WAIT_S)
 
     async def known_soon(
         self, name: Hashable, function: Callable[..., T], *arguments: Any, fresh_s: float = FRESH_S
@@ -142,11 +135,26 @@ class Cluster:
         Returns None after an error, or if there is no answer within SOON_S. The request then
         continues, and fills the cache.
         """
-        asked = asyncio.ensure_future(self.known(name, function, *arguments, fresh_s=fresh_s))
+        # A stale result is returned without a wait, or the part would be missing from the page.
+        asked = asyncio.ensure_future(
+            self._known(name, function, arguments, fresh_s=fresh_s, wait_s=0)
+        )
         done, _ = await asyncio.wait([asked], timeout=SOON_S)
         # Retrieve the exception, which asyncio would otherwise log.
         asked.add_done_callback(lambda task: task.cancelled() or task.exception())
         return asked.result() if done and asked.exception() is None else None
+
+    async def current(
+        self, name: Hashable, function: Callable[[Brokers], T], *, fresh_s: float = FRESH_S
+    ) -> T:
+        """Like `known`, but never return a stale result, however long the request takes.
+
+        Raises ClientError.
+        """
+        found = self._answers.get(name)
+        if found is None or time.monotonic() - found.at_s >= fresh_s:
+            found = await asyncio.shield(self._ask_once(name, function))
+        return found.value  # type: ignore[no-any-return]
 
     async def evidence(self) -> Evidence:
         """Return what the nodes answer now. A page needs it for "ready" or "in sync".
@@ -156,10 +164,7 @@ class Cluster:
         return await self.polled("evidence", lambda evidence: evidence)
 
     async def polled(self, name: Hashable, function: Callable[[Evidence], T]) -> T:
-        """Ask all nodes, and return `function(evidence)`. Raises ClientError.
-
-        Unlike `known`, this never returns a stale result, however long the requests take.
-        """
+        """Ask all nodes, and return the current `function(evidence)`. Raises ClientError."""
 
         def look(_brokers: Brokers) -> T:
             with self._poller_lock:
@@ -169,10 +174,32 @@ class Cluster:
                     self._seen = time.monotonic(), evidence
                 return function(self._seen[1])
 
+        return await self.current(name, look, fresh_s=EVIDENCE_FRESH_S)
+
+    async def _known(
+        self,
+        name: Hashable,
+        function: Callable[..., T],
+        arguments: tuple[Any, ...],
+        *,
+        fresh_s: float,
+        wait_s: float,
+    ) -> T:
+        """Return the cached result. If it is stale, first wait up to `wait_s` for its refresh."""
         found = self._answers.get(name)
-        if found is None or time.monotonic() - found.at_s >= EVIDENCE_FRESH_S:
-            found = await asyncio.shield(self._ask_once(name, look))
-        return found.value  # type: ignore[no-any-return]
+        if found is not None:
+            age_s = time.monotonic() - found.at_s
+            fresh_for_s = max(fresh_s, PAUSE_FACTOR * found.took_s)
+            if age_s < fresh_for_s:
+                return found.value  # type: ignore[no-any-return]
+            if age_s < fresh_for_s + found.took_s + STALE_S:
+                asked = self._ask_once(name, function, *arguments)
+                if found.took_s < wait_s:
+                    await asyncio.wait([asked], timeout=wait_s)
+                return (asked.result() if asked.done() else found).value  # type: ignore[no-any-return]
+        # Other pages may wait for the same request, so this caller must not cancel it.
+        answer = await asyncio.shield(self._ask_once(name, function, *arguments))
+        return answer.value  # type: ignore[no-any-return]
 
     def _ask_once(
         self, name: Hashable, function: Callable[..., Any], *arguments: Any

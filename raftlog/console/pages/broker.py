@@ -101,6 +101,7 @@ async def broker(request: Request) -> Response:
         scrubs=scrubs,
         checked_ms={disk.path: disk.checked_ms for disk in disks},
         repairs=repairs[:REPAIRS_SHOWN_MAX],
+        older_repairs=len(repairs[REPAIRS_SHOWN_MAX:]),
         configs=configs,
         listing=listed(request, replicas, COLUMNS, sort="-size", size=20),
     )

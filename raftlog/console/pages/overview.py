@@ -158,7 +158,7 @@ def diagnose(brokers: Brokers) -> Diagnosis:
 
 async def attention(request: Request) -> Response:
     """Show the findings of `raftlog doctor`."""
-    found = await cluster_of(request).known("findings", diagnose, fresh_s=FINDINGS_FRESH_S)
+    found = await cluster_of(request).current("findings", diagnose, fresh_s=FINDINGS_FRESH_S)
     return render(
         request,
         "pages/attention.html",

@@ -192,6 +192,8 @@ async def quorum(request: Request) -> Response:
     end_ms = picture.evidence.time_ms
     start_ms = end_ms - 1000 * SPANS_S[span]
     timeline = Timeline(picture.steps, picture.absences, start_ms=start_ms, end_ms=end_ms)
+    notes = [note for note in picture.notes if note.time_ms >= start_ms]
+    shown = main_notes(notes)
     sentences: list[Line | Note] = [*picture.lines, *picture.notes]
     broken = [pair for pair, link in picture.links.items() if link.text == BROKEN]
     # With many nodes, those with a problem come first.
@@ -210,7 +212,8 @@ async def quorum(request: Request) -> Response:
         spans=SPANS_S,
         ticks=timeline.ticks(),
         lanes=timeline.lanes(drawn),
-        notes=main_notes([note for note in picture.notes if note.time_ms >= start_ms]),
+        notes=shown,
+        other_notes=[note for note in notes if note not in shown],
         sentences=sorted(sentences, key=lambda each: each.time_ms)[-LINES_SHOWN:],
         clock_time=clock_time,
     )

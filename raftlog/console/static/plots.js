@@ -1,4 +1,5 @@
 // Draws figures with data-plot="ADDRESS" and data-series="NAME", and keeps them up to date. Needs uPlot.
+import { repeat, report, request } from "./stale.js";
 
 const PAUSE_MS = 2000;
 const HEIGHT = 150;
@@ -77,17 +78,14 @@ const plots = Map.groupBy
   : new Map();
 
 for (const [source, drawn] of plots) {
-  const again = async () => {
-    try {
-      const response = document.hidden ? null : await fetch(source, { headers: { "X-Refresh": "1" } });
-      if (response?.ok) {
-        const columns = await response.json();
-        for (const plot of drawn) plot.show(columns);
-      }
-    } catch {
-      // The next request may succeed.
-    }
-    setTimeout(again, PAUSE_MS);
+  let isShown = false;
+  const update = async () => {
+    const answer = await request(source);
+    report(answer, source, { isShown });
+    if (answer.reason) return;
+    isShown = true;
+    const columns = JSON.parse(answer.text);
+    for (const plot of drawn) plot.show(columns);
   };
-  again();
+  repeat(update, source, { pauseMs: PAUSE_MS });
 }

@@ -1,34 +1,43 @@
 // Brings parts of a page up to date: elements with an id and data-refresh="SECONDS". Their text comes from the same address, or from
 // that in data-source. A list is searched while the user types.
+import { ownAddress, parsed, repeat, report, request, showLate } from "./stale.js";
 
-const FAILED_AFTER = 2; // Requests. One may fail while a node is replaced.
+export { showFresh, showStale } from "./stale.js";
+
+const PAGE = "page"; // The source of the elements without data-source. Its address changes with a search.
+const LATE_MS = 5000; // The console waits much longer for a cluster that hangs.
 const TYPING_MS = 150;
 
-let failures = 0;
 const requests = new Map(); // The number of the latest request to each source.
+const shown = new Set([PAGE, location.pathname]); // The sources whose text is on the page.
 
 function sourceOf(element) {
-  return element.dataset.source || location.pathname + location.search;
+  return element.dataset.source ?? PAGE;
+}
+
+function elementsOf(source) {
+  return [...document.querySelectorAll("[id][data-refresh]")].filter((element) => sourceOf(element) === source);
 }
 
 async function refresh(source) {
   const number = (requests.get(source) ?? 0) + 1;
   requests.set(source, number);
-  let response = null;
-  let page = null;
-  try {
-    response = await fetch(source, { headers: { "X-Refresh": "1" }, redirect: "manual" });
-    page = new DOMParser().parseFromString(await response.text(), "text/html");
-  } catch {
-    // The console has ended, or the computer was asleep.
-  }
-  const isCurrent = number === requests.get(source);
-  failures = response?.ok ? 0 : failures + 1;
-  document.body.classList.toggle("stale", failures >= FAILED_AFTER);
-  if (!response?.ok || !isCurrent) return;
-  for (const element of document.querySelectorAll("[id][data-refresh]")) {
-    if (sourceOf(element) !== source) continue;
-    if ("reload" in element.dataset) location.reload();
+  const isLatest = () => number === requests.get(source);
+  const isOutagePage = document.querySelector("[data-reload]") !== null; // It has no state, and shows the reason itself.
+  // Other sources, such as queries, may be slow in a healthy cluster.
+  const late = setTimeout(() => source === PAGE && !isOutagePage && isLatest() && showLate(source), LATE_MS);
+  const answer = await request(source === PAGE ? ownAddress() : source);
+  clearTimeout(late);
+  if (!isLatest() || (isOutagePage && answer.status === 503)) return;
+  report(answer, source, { isShown: shown.has(source) });
+  if (!answer.reason) update(source, parsed(answer.text));
+  else if (!shown.has(source)) elementsOf(source).forEach((element) => (element.textContent = answer.reason));
+}
+
+function update(source, page) {
+  shown.add(source);
+  for (const element of elementsOf(source)) {
+    if ("reload" in element.dataset) location.replace(ownAddress());
     const found = page.getElementById(element.id);
     if (found && !isInUse(element)) replace(element, found);
   }
@@ -57,17 +66,10 @@ function replace(element, found) {
 }
 
 // One request for all elements with the same source, as often as the most eager one wants.
-const pauses = new Map();
-for (const element of document.querySelectorAll("[id][data-refresh]")) {
-  const source = element.dataset.source ?? "";
-  pauses.set(source, Math.min(pauses.get(source) ?? Infinity, Number(element.dataset.refresh)));
-}
-for (const [source, seconds] of pauses) {
-  const again = async () => {
-    if (!document.hidden) await refresh(source || location.pathname + location.search);
-    setTimeout(again, seconds * 1000);
-  };
-  setTimeout(again, source && location.pathname !== source ? 0 : seconds * 1000);
+const sources = new Set([...document.querySelectorAll("[id][data-refresh]")].map(sourceOf));
+for (const source of sources) {
+  const pauseMs = 1000 * Math.min(...elementsOf(source).map((element) => Number(element.dataset.refresh)));
+  repeat(() => refresh(source), source, { pauseMs, firstMs: shown.has(source) ? pauseMs : 0 });
 }
 
 let typing = 0;
@@ -78,6 +80,6 @@ document.addEventListener("input", (event) => {
   typing = setTimeout(() => {
     const fields = [...new FormData(form)].filter(([, value]) => value !== "");
     history.replaceState(null, "", `${location.pathname}?${new URLSearchParams(fields)}`);
-    refresh(location.pathname + location.search);
+    refresh(PAGE);
   }, TYPING_MS);
 });
