@@ -4,7 +4,8 @@
 request. Start with `server.py`, and then read a page, such as `pages/topics.py`.
 
 The server:
-    server.py          builds the application: routes, sign-in and error pages
+    server.py          builds the application: routes and sign-in
+    problems.py        shows errors
     serving.py         the HTTP server
     guard.py           refuses cross-site requests and unknown host names
     proxied.py         serves the console below a path, behind a proxy
@@ -14,6 +15,7 @@ The pages:
     pages/             one module for each page, with its template beside it
     layout/, static/   the shared templates; styles and scripts
     page.py            renders templates, reads forms and builds links
+    refill.py          puts the input back into a form after an error
     lists.py           searches, sorts and paginates long lists
     access.py          what the pages about users, ACLs and quotas share
     map/               the boxes of the pipeline's map, their rates and their problems
@@ -49,7 +51,8 @@ Write `pages/NAME.html`, which extends `layout/base.html`. Add the module to `PA
 
 A page that changes something takes a POST and reads it with `form_of`. It calls `cluster.do`
 instead of `cluster.known`, and ends with `done`, which redirects to a page with a message. A
-`ClientError` becomes an error page, or a message in the same page.
+`ClientError` becomes an error page, or a message in the same page. Either way, the form keeps its
+input.
 
 Text in templates is always escaped, and no page has inline scripts or styles. An element with an
 `id` and `data-refresh="5"` is reloaded every 5 seconds. Each link to a page or file begins with

@@ -7,15 +7,24 @@ the reason instead of an error.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from starlette.requests import Request
 
+from raftlog.admin.acls import Acl, AclAdmin
+from raftlog.admin.connected import connect
+from raftlog.admin.grants import ALLOW_EVERYONE
+from raftlog.admin.queries.configs import BROKER, Resource, describe_configs
+from raftlog.client.brokers import Brokers
 from raftlog.client.errors import NotAuthorized, Refused
 from raftlog.codes import Code
+from raftlog.config.node import super_users_of
+from raftlog.protocol.acls import WILDCARD
 from raftlog.text.shell import shell_command, with_options
 
-from .page import cluster_of
+from .page import cluster_of, if_possible
+
+SUPER_USERS: Final = "super.users"
 
 T = TypeVar("T")
 
@@ -25,6 +34,42 @@ class Hidden(NamedTuple):
 
     text: str
     fix: str
+
+
+class Policy(NamedTuple):
+    """What the authorizer allows besides the ACLs. None means that the brokers do not tell."""
+
+    super_users: tuple[str, ...] | None = None  # Such as `User:admin`.
+    allows_without_acl: bool | None = None
+
+    def is_super(self, user: str) -> bool:
+        """True if a name or a principal is known to be a super user."""
+        return not {user, f"User:{user}"}.isdisjoint(self.super_users or ())
+
+
+async def policy_of(request: Request) -> Policy:
+    return await if_possible(cluster_of(request).known("policy", _read_policy)) or Policy()
+
+
+def _read_policy(brokers: Brokers) -> Policy:
+    """Read the settings of one broker. Raises ClientError."""
+    broker = Resource(BROKER, str(min(brokers.retry(brokers.node_ids), default=0)))
+    found = describe_configs(brokers, broker, [SUPER_USERS, ALLOW_EVERYONE])
+    # Apache Kafka leaves such a setting out if it is not set, and hides its value if it is.
+    values = {each.name: None if each.is_sensitive else each.value or "" for each in found}
+    super_users = values.get(SUPER_USERS, "")
+    allows = values.get(ALLOW_EVERYONE, "false")
+    return Policy(
+        super_users=None if super_users is None else super_users_of(super_users),
+        allows_without_acl=None if allows is None else allows.lower() == "true",
+    )
+
+
+def acls_for(brokers: Brokers, user: str | None, **resources: Any) -> list[Acl]:
+    """Like `list_acls`, but with the ACLs for everybody, which apply to the user too."""
+    admin = connect(AclAdmin, brokers)
+    users = [None] if user is None else [user, WILDCARD]
+    return list(dict.fromkeys(acl for each in users for acl in admin.list_acls(each, **resources)))
 
 
 async def seen(

@@ -7,7 +7,8 @@ The owner of the console can also sign in with the key in the address that `raft
 The key stands for the login in the client properties. If browsers need not sign in, they share one
 account, and there is no key.
 
-An account ends when the cluster no longer accepts its login.
+An account ends when the cluster no longer accepts its login. An open connection proves nothing: it
+outlasts a change of the password, and on Apache Kafka even the user. So each check logs in anew.
 """
 
 from __future__ import annotations
@@ -29,16 +30,18 @@ from raftlog.errors import ConfigError
 from raftlog.text.jaas import user_in
 
 from .cluster import Busy, Cluster, Workers
+from .refill import Submitted
 
 if TYPE_CHECKING:
     from raftlog.client.login import ClientLogin
 
 ACCOUNTS_MAX: Final = 100
 IDLE_S_MAX: Final = 12 * 3600.0
-CONFIRMED_S: Final = 1.0  # A login is checked again after this time.
+CONFIRMED_S: Final = 1.0  # Reading checks the login again after this time.
 CONFIRMATION_WAIT_S: Final = 2.0  # A cluster that hangs delays a page by no more than this.
 SINGLE_USE_KEY_S: Final = 120.0  # The time for the browser to start.
 WITH_PASSWORDS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
+OUTAGES: Final = (Unreachable, Busy)  # These errors sign nobody out.
 OWN_LOGIN: Final = ("sasl.jaas.config", "sasl.username", "sasl.password")
 
 
@@ -73,6 +76,7 @@ class Account:
     checked_s: float = field(default_factory=time.monotonic)  # When `check` began.
     check: asyncio.Task[None] | None = None
     refusal: ClientError | None = None  # Why the cluster has refused the login, if it has.
+    submitted: Submitted | None = None  # The last form, to fill it again after an error.
 
     async def confirm(self) -> None:
         """Raise ClientError if the cluster no longer accepts the login, as of a deleted user.
@@ -89,12 +93,15 @@ class Account:
         if self.refusal is not None:
             raise self.refusal.with_traceback(None)
 
+    async def log_in(self) -> None:
+        """Log in on a new connection, as each change does first. Raises ClientError."""
+        await self.cluster.run(_log_in)
+
     async def _check_login(self) -> None:
-        # This needs no new login while a connection is open: nodes close those of a deleted user.
         try:
-            await self.cluster.ask(connect)
-        except (Unreachable, Busy):
-            pass  # An outage signs nobody out.
+            await self.log_in()
+        except OUTAGES:
+            pass
         except ClientError as error:
             self.refusal = error
         else:
@@ -123,10 +130,18 @@ class Accounts:
     @property
     def has_passwords(self) -> bool:
         """True if people can sign in with a name and a password."""
+        return has_logins(self._properties) and self.mechanism in WITH_PASSWORDS
+
+    @property
+    def mechanism(self) -> str:
+        """The SASL mechanism in the client properties."""
         # Java's clients use the first name, and librdkafka the second.
         properties = self._properties
-        mechanism = properties.get("sasl.mechanism") or properties.get("sasl.mechanisms", "")
-        return has_logins(properties) and mechanism in WITH_PASSWORDS
+        return properties.get("sasl.mechanism") or properties.get("sasl.mechanisms", "")
+
+    def is_own_login(self, user: str) -> bool:
+        """True if the client properties, and so the key, need the SCRAM password of this user."""
+        return user == self.owner.user and self.mechanism.startswith("SCRAM")
 
     def account_of(self, token: str | None) -> Account | None:
         """Return the account of a browser's token, or None if the browser must sign in."""
@@ -135,6 +150,7 @@ class Accounts:
         account = self._accounts.get(token or "")
         now_s = time.monotonic()
         if account is None or now_s - account.used_s > IDLE_S_MAX:
+            self.close(token)
             return None
         account.used_s = now_s
         self._accounts.move_to_end(token or "")
@@ -168,16 +184,22 @@ class Accounts:
         session = UserSession(
             **shared, user=user, password=password, profile=getattr(self.session, "profile", None)
         )
-        cluster = Cluster(session, self._workers)
+        account = Account(user, Cluster(session, self._workers))
         # The cluster checks the password. The account is added only if this login succeeds.
-        await cluster.ask(connect)
-        return self._add(Account(user, cluster))
+        await account.log_in()
+        return self._add(account)
 
     def close(self, token: str | None) -> None:
         """Sign out."""
         account = self._accounts.pop(token or "", None)
         if account is not None and account is not self.owner:
             account.cluster.close()
+
+    def close_all_of(self, user: str) -> None:
+        """Sign out all browsers that have signed in with the password of this user."""
+        for token, account in list(self._accounts.items()):
+            if account.user == user and account is not self.owner:
+                self.close(token)
 
     def _add(self, account: Account) -> str:
         token = secrets.token_urlsafe()
@@ -197,6 +219,7 @@ def needs_key(session: Session, *, is_local: bool, hosts: Collection[str] = ()) 
     return not is_local or is_shared or has_logins(session.properties)
 
 
-def connect(brokers: Brokers) -> None:
+def _log_in(session: Session) -> None:
     """Connect to a broker and log in. Raises ClientError."""
-    brokers.metadata(())
+    with Brokers(session) as brokers:
+        brokers.metadata(())

@@ -31,9 +31,11 @@ from .accounts import Account
 from .cluster import Busy, Cluster
 from .markup import preview, readable
 from .proxied import ROOT
+from .refill import Submitted, with_input
 
 FORM_BYTES_MAX: Final = 20_000_000
 FORM_FIELDS_MAX: Final = 2_000
+FORM_KEPT_BYTES_MAX: Final = 100_000  # Per account.
 # The cookies that carry the result of a change to the next page.
 MESSAGES: Final = ("notice", "problem")
 MESSAGE_LENGTH_MAX: Final = 800
@@ -54,25 +56,33 @@ def render(request: Request, template: str, *, status: int = 200, **values: Any)
     """Render a template with these values.
 
     The template also gets `account`, `request`, `root`, `tabs`, `theme`, and the `messages` of the
-    last change.
+    last change. If that change has failed, its form gets the user's input back.
     """
     # A background refresh must not use up the message that is meant for the next whole page.
     cookies = {} if REFRESH_HEADER in request.headers else request.cookies
     messages = {name: unquote(cookies.get(name, "")) for name in MESSAGES}
+    messages["problem"] = getattr(request.state, "problem", messages["problem"])
+    account: Account | None = getattr(request.state, "account", None)
     shared = {
-        "account": getattr(request.state, "account", None),
+        "account": account,
         "messages": messages,
         "request": request,
         "root": request.scope.get(ROOT, ""),
         "tabs": request.app.state.tabs(),
         "theme": request.cookies.get("theme", ""),
     }
-    response = HTMLResponse(
-        environment().get_template(template).render(shared | values), status_code=status
-    )
+    page = environment().get_template(template).render(shared | values)
+    if messages["problem"] and account is not None and account.submitted is not None:
+        page = with_input(page, account.submitted, page_path=_browser_path(request))
+    response = HTMLResponse(page, status_code=status)
     for name in cookies.keys() & set(MESSAGES):
         response.delete_cookie(name, samesite="lax")
     return response
+
+
+def _browser_path(request: Request) -> str:
+    """Return the request's path with the root of a proxy, and without percent-encoding."""
+    return f"{request.scope.get(ROOT, '')}{request.scope['path']}"
 
 
 async def render_aside(request: Request, template: str, **values: Any) -> Response:
@@ -142,7 +152,13 @@ async def fields_of(request: Request) -> list[tuple[str, str]]:
             max_num_fields=FORM_FIELDS_MAX,
         )
     # Browsers send every line ending as CRLF.
-    return [(name, value.replace("\r\n", "\n")) for name, value in found]
+    fields = [(name, value.replace("\r\n", "\n")) for name, value in found]
+    account: Account | None = getattr(request.state, "account", None)
+    if account is not None:
+        kept = [(name, value) for name, value in fields if name != "password"]
+        is_small = len(body) <= FORM_KEPT_BYTES_MAX
+        account.submitted = Submitted(_browser_path(request), kept) if is_small else None
+    return fields
 
 
 def linked(request: Request, **changes: object) -> str:

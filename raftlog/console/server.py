@@ -1,10 +1,9 @@
-"""Builds the console's application: its routes, the sign-in and the error pages."""
+"""Builds the console's application: its routes and the sign-in."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import traceback
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -24,21 +23,22 @@ from raftlog.client.session import Session
 from raftlog.errors import RaftlogError
 from raftlog.local.up.lazy_console import KEY_PARAMETER
 from raftlog.records.schemas.registry_access import open_registry
-from raftlog.text.passwords import without_passwords
 
-from .accounts import Accounts
+from .accounts import OUTAGES, Accounts
 from .cluster import Workers
-from .guard import Guard
+from .guard import SAFE_METHODS, Guard
 from .page import done, form_of, linked, render, status_of
 from .pages import PAGES, TABS, overview, topics
 from .pages.schemas import TAB as SCHEMAS
+from .problems import problem_page, show_problem, show_status, show_unexpected
 from .proxied import Proxied, root_of
 from .queries import Queries
 
 STATIC: Final = "/static"
 SIGN_IN: Final = "/sign-in"
 SIGN_OUT: Final = "/sign-out"
-SIGNING: Final = (SIGN_IN, SIGN_OUT)
+THEME: Final = "/theme"
+WITHOUT_CLUSTER: Final = (SIGN_IN, SIGN_OUT, THEME)  # These need no valid login.
 COOKIE: Final = "raftlog-console"
 THEMES: Final = ("", "light", "dark")
 
@@ -79,7 +79,7 @@ def make_app(
             Mount(STATIC, StaticFiles(directory=Path(__file__).parent / "static")),
             Route(SIGN_IN, sign_in, methods=["GET", "POST"]),
             Route(SIGN_OUT, sign_out, methods=["POST"]),
-            Route("/theme", choose_theme, methods=["POST"]),
+            Route(THEME, choose_theme, methods=["POST"]),
             *(route for page in PAGES for route in page.ROUTES),
         ],
         middleware=[
@@ -139,12 +139,15 @@ class SignedIn:
             return
         token = request.cookies.get(cookie_name(request))
         account = request.state.account = self._accounts.account_of(token)
-        if account is not None and self._accounts.has_passwords and scope["path"] not in SIGNING:
+        needs_login = self._accounts.has_passwords and scope["path"] not in WITHOUT_CLUSTER
+        if account is not None and needs_login:
             try:
-                await account.confirm()
+                await (account.confirm() if request.method in SAFE_METHODS else account.log_in())
             except ClientError as error:
-                if account is self._accounts.owner:  # Signing in again would not help.
-                    await (await show_problem(request, error))(scope, receive, send)
+                # Signing in again helps neither the owner, nor during an outage.
+                if account is self._accounts.owner or isinstance(error, OUTAGES):
+                    response = problem_page(request, str(error), status=status_of(error))
+                    await response(scope, receive, send)
                     return
                 self._accounts.close(token)
                 request.state.account = None
@@ -182,13 +185,16 @@ async def sign_in(request: Request) -> Response:
         accounts=accounts,
         user=user,
         problem=problem,
+        has_ended=request.state.account is None and cookie_name(request) in request.cookies,
         status=403 if problem else 200,
     )
 
 
 async def sign_out(request: Request) -> Response:
     request.app.state.accounts.close(request.cookies.get(cookie_name(request)))
-    return RedirectResponse(SIGN_IN, status_code=303)
+    response = RedirectResponse(SIGN_IN, status_code=303)
+    response.delete_cookie(cookie_name(request), samesite="lax")
+    return response
 
 
 async def choose_theme(request: Request) -> Response:
@@ -204,43 +210,3 @@ async def choose_theme(request: Request) -> Response:
 def own_path(path: str) -> str:
     """Return the path if it stays on this site, or else "/". `//example.com` would leave it."""
     return path if path.startswith("/") and not path.startswith(("//", "/\\")) else "/"
-
-
-async def show_problem(request: Request, error: Exception) -> Response:
-    """Show an error of the cluster or of the user's input."""
-    status = status_of(error) if isinstance(error, ClientError) else 400
-    return render(
-        request,
-        "layout/problem.html",
-        status=status,
-        problem=str(error),
-        is_temporary=status == 503,
-    )
-
-
-async def show_status(request: Request, error: Exception) -> Response:
-    assert isinstance(error, HTTPException)
-    problem = "there is no such page" if error.status_code == 404 else error.detail
-    return render(
-        request,
-        "layout/problem.html",
-        status=error.status_code,
-        problem=problem,
-        is_temporary=False,
-    )
-
-
-async def show_unexpected(request: Request, error: Exception) -> Response:
-    """Show an unexpected exception, and warn with the place where it was raised."""
-    last = traceback.extract_tb(error.__traceback__)[-1]
-    request.app.state.warn(
-        f"{request.url.path}: unexpected {type(error).__name__}: "
-        f"{error} ({Path(last.filename).name}:{last.lineno})"
-    )
-    return render(
-        request,
-        "layout/problem.html",
-        status=500,
-        problem=without_passwords(f"unexpected {type(error).__name__}: {error}"),
-        is_temporary=False,
-    )

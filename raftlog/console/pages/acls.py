@@ -14,10 +14,11 @@ from raftlog.admin.acls import OPERATIONS, AclAdmin, resource_text
 from raftlog.admin.connected import connect
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, InvalidArgument
+from raftlog.protocol.acls import CLUSTER_NAME
 
-from ..access import Hidden, seen
+from ..access import Hidden, acls_for, policy_of, seen
 from ..lists import Column, listed
-from ..page import changed, done, fields_of, form_of, linked, render
+from ..page import changed, cluster_of, done, fields_of, form_of, if_possible, linked, render
 
 PATH: Final = "/access/acls"
 # The resource types, each with the name of its argument in Admin's methods.
@@ -65,7 +66,7 @@ async def acls(request: Request) -> Response:
     found = await seen(
         request,
         ("acls", *given.values()),
-        lambda brokers: connect(AclAdmin, brokers).list_acls(given["user"] or None, **resources),
+        lambda brokers: acls_for(brokers, given["user"] or None, **resources),
     )
     reason = found if isinstance(found, Hidden) else None
     rows = (
@@ -81,6 +82,7 @@ async def acls(request: Request) -> Response:
         listing=listing,
         given=given,
         reason=reason,
+        policy=await policy_of(request),
         types=TYPES,
         usual=USUAL,
         operations=OPERATIONS,
@@ -101,6 +103,8 @@ async def change(request: Request) -> Response:
         return done(
             path, problem="name a user, or * for everybody, and choose at least one operation"
         )
+    if kind == "cluster" and name not in ("", CLUSTER_NAME):
+        return done(path, problem="the cluster has no name: clear Name, or choose another type")
 
     def do(brokers: Brokers) -> None:
         connect(AclAdmin, brokers).create_acls(
@@ -112,9 +116,16 @@ async def change(request: Request) -> Response:
         )
 
     verb = "may" if permission == "allow" else "may not"
-    return await changed(
-        request, path, f"{user} {verb} {', '.join(operations)}: {resource_text(kind, name)}", do
-    )
+    notice = f"{user} {verb} {', '.join(operations)}: {resource_text(kind, name)}"
+    if (await policy_of(request)).is_super(user):
+        notice = f"the ACL is added, but has no effect: {user} is a super user"
+    elif permission == "allow":
+        others = cluster_of(request).ask(acls_for, user, **resource_of(kind, name))
+        for acl in await if_possible(others) or ():
+            overlaps = acl.operation in operations or "all" in (acl.operation, *operations)
+            if acl.permission == "deny" and overlaps:
+                notice = f"the ACL is added, but another one overrides it where both apply: {acl}"
+    return await changed(request, path, notice, do)
 
 
 async def remove(request: Request) -> Response:

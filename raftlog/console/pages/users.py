@@ -8,16 +8,17 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.admin.acls import AclAdmin
 from raftlog.admin.connected import connect
-from raftlog.admin.quotas import QuotaAdmin
+from raftlog.admin.quotas import Quota, QuotaAdmin
 from raftlog.admin.users import MECHANISMS, User, UserAdmin
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError
+from raftlog.text.shell import shell_command, with_options
 
-from ..access import Hidden, seen
+from ..access import Hidden, acls_for, policy_of, seen
+from ..accounts import Accounts
 from ..lists import Column, listed
-from ..page import changed, check_confirmed, done, form_of, name_of, path_part, render
+from ..page import changed, check_confirmed, cluster_of, done, form_of, name_of, path_part, render
 
 LIST_PATH: Final = "/access"
 TAB: Final = ("Access", LIST_PATH)
@@ -34,6 +35,28 @@ def find_users(brokers: Brokers) -> list[User]:
 
 def mechanisms_of(user: User) -> list[str]:
     return [credential.mechanism for credential in user.credentials]
+
+
+def quotas_for(brokers: Brokers, name: str) -> list[Quota]:
+    """Return the quotas that may apply to a user: its own, the default, and those of clients."""
+    quotas = connect(QuotaAdmin, brokers).list_quotas()
+    return [each for each in quotas if each.ip is None and each.user in (name, "*", None)]
+
+
+def own_login(accounts: Accounts, name: str) -> Hidden | None:
+    """Return why this user can't be changed here, if the console itself logs in as this user."""
+    if not accounts.is_own_login(name):
+        return None
+    session = accounts.session
+    options = ["--mechanism", accounts.mechanism, "-b", session.bootstrap_servers]
+    if session.config is not None:
+        file = str(session.config.absolute())
+        options += ["--client-config", file, "--out", file]
+    return Hidden(
+        f"The console's client properties log in as {name}, so this page can't delete that user "
+        "or change its password. Change the password with this command:",
+        shell_command("raftlog", "users", "set", *with_options([name], *options)),
+    )
 
 
 async def users(request: Request) -> Response:
@@ -65,32 +88,23 @@ async def create(request: Request) -> Response:
             name, password=fields.get("password", ""), mechanism=mechanism
         )
 
-    return await changed(
-        request,
-        LIST_PATH,
-        f"user {name} is created. It may do nothing until an ACL allows it something.",
-        do,
-    )
+    notice = f"user {name} is created. Open it to see what it may do."
+    return await changed(request, LIST_PATH, notice, do)
 
 
 async def user(request: Request) -> Response:
     """Show one user. It may have only ACLs or quotas, and no password."""
     name = name_of(request, "user")
     found = await seen(request, "users", find_users)
-    acls = await seen(
-        request, ("acls", name), lambda brokers: connect(AclAdmin, brokers).list_acls(name)
-    )
-    quotas = await seen(
-        request,
-        ("quotas", name),
-        lambda brokers: connect(QuotaAdmin, brokers).list_quotas(user=name),
-        operation="describe-configs",
-    )
     mechanisms = (
         []
         if isinstance(found, Hidden)
         else next((mechanisms_of(each) for each in found if each.name == name), [])
     )
+    # A name with a colon is a whole principal, unless a user with a password has that name.
+    principal = f"User:{name}" if mechanisms else name
+    acls = await seen(request, ("acls", principal), acls_for, principal)
+    quotas = await seen(request, ("quotas", name), quotas_for, name, operation="describe-configs")
     return render(
         request,
         "pages/user.html",
@@ -99,6 +113,8 @@ async def user(request: Request) -> Response:
         mechanisms=mechanisms,
         acls=acls,
         quotas=quotas,
+        policy=await policy_of(request),
+        own_login=own_login(request.app.state.accounts, name),
     )
 
 
@@ -106,10 +122,15 @@ async def change(request: Request) -> Response:
     """Change the password of a user, or delete it."""
     name = name_of(request, "user")
     fields = await form_of(request)
+    accounts: Accounts = request.app.state.accounts
+    path = f"{PATH}/{path_part(name)}"
+    is_deletion = fields.get("action") == "delete"
+    if accounts.is_own_login(name):
+        return done(path, problem=f"nothing was changed: the console logs in as {name}")
 
     def do(brokers: Brokers) -> None:
         admin = connect(UserAdmin, brokers)
-        if fields.get("action") == "delete":
+        if is_deletion:
             check_confirmed(fields, name)
             admin.delete_user(name)
             return
@@ -117,14 +138,14 @@ async def change(request: Request) -> Response:
         for mechanism in mechanisms_of(admin.describe_user(name)):
             admin.set_password(name, password=fields.get("password", ""), mechanism=mechanism)
 
-    if fields.get("action") == "delete":
-        return await changed(
-            request,
-            LIST_PATH,
-            f"user {name} is deleted, with the ACLs that allowed it something",
-            do,
-        )
-    return await changed(request, f"{PATH}/{path_part(name)}", f"{name} has a new password", do)
+    try:
+        await cluster_of(request).do(do)
+    except ClientError as error:
+        return done(path, problem=str(error))
+    accounts.close_all_of(name)
+    if is_deletion:
+        return done(LIST_PATH, f"user {name} is deleted, with the ACLs that allowed it something")
+    return done(path, f"{name} has a new password")
 
 
 ROUTES: Final = (

@@ -97,7 +97,7 @@ def test_acls(browser: TestClient, cli: CommandLine) -> None:
     assert (
         message_in(browser.post("/access/acls", data=denied).text) == "* may not all: group secret"
     )
-    assert browser.get("/access/acls", params={"user": "bob"}).text.count(">Remove<") == 2 + 1
+    assert browser.get("/access/acls", params={"user": "bob"}).text.count(">Remove<") == 3 + 1
     assert (
         browser.get("/access/acls", params={"name": "bills-2026"}).text.count(">Remove<") == 2 + 1
     ), "the prefix counts for it"
