@@ -106,8 +106,6 @@ def check_host(host: str) -> None:
             raise InvalidArgument(f"no connection can match the host {host!r}; write {spelling}")
 
 
-def is_asked_for(operation: Operation, kinds: Collection[ResourceType], *, allows: bool) -> bool:
-    """True if a rule with this operation has an effect on one of these kinds of resources."""
-    if allows and operation in _IMPLY_DESCRIBE:
-        return True
+def is_asked_for(operation: Operation, kinds: Collection[ResourceType]) -> bool:
+    """True if requests ask for this operation on one of these kinds of resources."""
     return any(operation in OPERATIONS_OF[kind] for kind in kinds)

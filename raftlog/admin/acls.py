@@ -172,7 +172,7 @@ class AclAdmin(Connected):
         address = WILDCARD if host is None else one_name(host, "host")
         acl_checks.check_principal(principal)
         acl_checks.check_host(address)
-        _check_rules(wanted, kind)
+        _check_rules(wanted)
         # The cluster itself refuses an empty kind of principal.
         if not principal.startswith(("User:", ":")) and is_raftlog(self._brokers):
             raise InvalidArgument(
@@ -298,13 +298,13 @@ def _known_users(brokers: Brokers) -> list[str]:
         return []
 
 
-def _check_rules(rules: Sequence[tuple[Resource, Operation]], permission: Permission) -> None:
+def _check_rules(rules: Sequence[tuple[Resource, Operation]]) -> None:
     """Raise InvalidArgument for a topic or an operation that no request can match."""
     kinds = dict.fromkeys(resource.kind for resource, _ in rules)
     for resource, operation in rules:
         if resource.kind is ResourceType.TOPIC:
             acl_checks.check_topic(resource.name_text)
-        if not acl_checks.is_asked_for(operation, kinds, allows=permission is Permission.ALLOW):
+        if not acl_checks.is_asked_for(operation, kinds):
             others = ", ".join(map(_text, sorted(acl_checks.OPERATIONS_OF[resource.kind])))
             raise InvalidArgument(
                 f"no request needs {_text(operation)} on {resource}; its operations are {others}"

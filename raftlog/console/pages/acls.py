@@ -82,6 +82,7 @@ async def acls(request: Request) -> Response:
         listing=listing,
         given=given,
         reason=reason,
+        chosen_user=given["user"],
         policy=await policy_of(request),
         types=TYPES,
         usual=USUAL,

@@ -113,6 +113,7 @@ async def user(request: Request) -> Response:
         mechanisms=mechanisms,
         acls=acls,
         quotas=quotas,
+        chosen_user=name,
         policy=await policy_of(request),
         own_login=own_login(request.app.state.accounts, name),
     )

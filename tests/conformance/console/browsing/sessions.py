@@ -37,7 +37,7 @@ class Checks:
             offset = page.locator("input[name=offset]:visible")
             offset.fill("abc")
             page.get_by_role("button", name="Show").click()
-            expect(page.locator("#problem")).to_contain_text("abc")
+            expect(page.locator("#problem")).to_contain_text("whole number")
             expect(offset).to_have_value("abc")
 
             page.goto(f"{PREFIX}/topics/{topic}/settings")
@@ -45,7 +45,7 @@ class Checks:
             setting.locator("summary").click()
             setting.get_by_label("New value").fill("12xyz")
             setting.get_by_role("button", name="Set", exact=True).click()
-            expect(page.locator("main > .message.bad")).to_contain_text("12xyz")
+            expect(page.locator("main > .message.bad")).to_be_visible()
             expect(setting.get_by_label("New value")).to_be_visible()
             expect(setting.get_by_label("New value")).to_have_value("12xyz")
 

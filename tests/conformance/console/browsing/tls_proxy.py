@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 import threading
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -22,6 +22,10 @@ def tls_proxy(address: str, folder: Path) -> Iterator[str]:
     """Yield the proxy's address. It serves the console at `address` below PREFIX."""
 
     class Handler(BaseHTTPRequestHandler):
+        def handle(self) -> None:
+            with suppress(OSError):  # Chromium drops connections to an unknown certificate.
+                super().handle()
+
         def forward(self) -> None:
             if not self.path.startswith(f"{PREFIX}/"):
                 self.send_error(404)
