@@ -4,7 +4,8 @@
 request. Start with `server.py`, and then read a page, such as `pages/topics.py`.
 
 The server:
-    server.py          builds the application: routes, sign-in and error pages
+    server.py          builds the application: routes and sign-in
+    problems.py        shows errors
     serving.py         the HTTP server
     guard.py           refuses cross-site requests and unknown host names
     proxied.py         serves the console below a path, behind a proxy
@@ -15,6 +16,7 @@ The pages:
     layout/, static/   the shared templates; styles and scripts
     shown.py           refuses a destructive request whose subject has changed
     page.py            renders templates, reads forms and builds links
+    refill.py          puts the input back into a form after an error
     lists.py           searches, sorts and paginates long lists
     typed_times.py     reads a time from a form, in UTC
     access.py          what the pages about users, ACLs and quotas share
@@ -52,7 +54,8 @@ Write `pages/NAME.html`, which extends `layout/base.html`. Add the module to `PA
 
 A page that changes something takes a POST and reads it with `form_of`. It calls `cluster.do`
 instead of `cluster.known`, and ends with `done`, which redirects to a page with a message. A
-`ClientError` becomes an error page, or a message in the same page.
+`ClientError` becomes an error page, or a message in the same page. Either way, the form keeps its
+input.
 
 Text in templates is always escaped, and no page has inline scripts or styles. An element with an
 `id` and `data-refresh="5"` is reloaded every 5 seconds. If that fails, `static/stale.js` dims the
