@@ -2,9 +2,11 @@
 
 Start in cluster.py; client.py has the clients that they share.
 
-beside_kafka.py lists the workloads that are compared with Apache Kafka. They get their clusters
-from shared.py, and their steps from comparing.py and warming.py. results.py saves their samples and
-writes them into the manual.
+release.py measures the published comparison with Apache Kafka. Its rows are in release_loads.py,
+and release_page.py writes them into the manual and README.
+
+beside_kafka.py lists all workloads that can be compared with Apache Kafka. They get their clusters
+from shared.py, and their steps from comparing.py and warming.py. results.py saves their samples.
 
 requests.py and replication.py measure small writes. floor.py and replicated_floor.py are the least
 that Python can do for them.

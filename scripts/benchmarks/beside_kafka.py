@@ -35,7 +35,7 @@ from benchmarks.cluster import (
 )
 from benchmarks.cold_reading import cold_reading
 from benchmarks.comparing import Kinds, Workload
-from benchmarks.durable import NotDurable, both_flush, durable, with_defaults
+from benchmarks.durable import NotDurable, durable, with_defaults
 from benchmarks.growth import emptied_broker
 from benchmarks.reading import reading
 from benchmarks.replication import idle_partitions, replication
@@ -56,7 +56,6 @@ WORKLOADS: Final[dict[str, Workload]] = {
     "aged": aged,
     "requests": small_requests,
     "durable": durable,
-    "both-flush": both_flush,
     "idle-partitions": idle_partitions,
     # These share single nodes.
     "produce-cpu": produce_cpu,
@@ -124,7 +123,7 @@ def main() -> int:
         "--save",
         type=Path,
         metavar="FILE",
-        help="add all samples to this JSON file, for `scripts/bench page`",
+        help="add all samples to this JSON file",
     )
     parser.add_argument(
         "--commit",

@@ -383,21 +383,7 @@ def failover(runs: int, kinds: Kinds) -> Comparison:
     topics = (f"failover-{number}" for number in itertools.count())
 
     def sample(cluster: LocalCluster, *, is_controller: bool) -> Sequence[float]:
-        controller = cluster.controller()
-        victim = (
-            controller
-            if is_controller
-            else next(node_id for node_id in cluster.nodes if node_id != controller)
-        )
-        seconds = one_failover(cluster, next(topics), victim)
-        cluster.start(victim)
-        cluster.wait_ready()
-        wait_until(
-            lambda: is_in_sync(cluster),
-            what="all replicas to be in sync",
-            timeout_s=FAILOVER_TIMEOUT_S,
-        )
-        return seconds
+        return failover_and_return(cluster, next(topics), is_controller=is_controller)
 
     parts = []
     with shared_clusters(kinds, nodes=3) as clusters:
@@ -422,6 +408,27 @@ def failover(runs: int, kinds: Kinds) -> Comparison:
                 )
             )
     return joined(*parts)
+
+
+def failover_and_return(
+    cluster: LocalCluster, topic: str, *, is_controller: bool
+) -> Sequence[float]:
+    """Return the seconds of `one_failover`, once the killed node is back in sync."""
+    controller = cluster.controller()
+    victim = (
+        controller
+        if is_controller
+        else next(node_id for node_id in cluster.nodes if node_id != controller)
+    )
+    seconds = one_failover(cluster, topic, victim)
+    cluster.start(victim)
+    cluster.wait_ready()
+    wait_until(
+        lambda: is_in_sync(cluster),
+        what="all replicas to be in sync",
+        timeout_s=FAILOVER_TIMEOUT_S,
+    )
+    return seconds
 
 
 def is_in_sync(cluster: LocalCluster) -> bool:

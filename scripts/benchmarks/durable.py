@@ -10,10 +10,10 @@ from typing import Final
 
 from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import LocalCluster, flushing
-from manual.comparison_table import INDENT
 
 from benchmarks.cluster import throughput
 from benchmarks.comparing import Comparison, Kinds, Workload, joined
+from benchmarks.measures import INDENT
 from benchmarks.replication import busy_partitions, latencies
 from benchmarks.requests import small_requests
 from benchmarks.shared import shared_clusters
@@ -53,16 +53,6 @@ def durable(runs: int, kinds: Kinds) -> Comparison:
         replication = joined(latencies(runs, clusters), busy_partitions(runs, clusters))
     rows = joined(one_node, requests, replication, transactions(runs, kinds))
     return _labelled(rows, "raftlog flushes")
-
-
-def both_flush(runs: int, kinds: Kinds) -> Comparison:
-    """Compare small requests to one node and to three, with flushes in all systems."""
-    kinds = [flushing(kind) for kind in kinds]
-    rows = joined(
-        small_requests(runs, kinds, nodes=1, shapes=ONE_IN_FLIGHT),
-        small_requests(runs, kinds, nodes=3, shapes=ONE_IN_FLIGHT),
-    )
-    return _labelled(rows, "both flush")
 
 
 def _labelled(comparison: Comparison, label: str) -> Comparison:

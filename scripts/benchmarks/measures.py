@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 MEBIBYTE: Final = 1024 * 1024
+INDENT: Final = "  "  # A row that begins with it says more about the row above.
 
 
 @dataclass(slots=True)

@@ -237,7 +237,7 @@ class Loaded(NamedTuple):
 
     def settle(self, shape: Shape) -> None:
         """Run one shape on a warm server until its own rate is steady."""
-        print(f"  {self.name}, {_described(shape)}:", end="", file=sys.stderr, flush=True)
+        print(f"  {self.name}, {described(shape)}:", end="", file=sys.stderr, flush=True)
         warm_up(lambda: self.run(shape, WARM_UP_SHAPE_S).requests, self.pids, jvm_s_min=0)
 
 
@@ -272,7 +272,7 @@ def small_requests(
         try:
             if nodes == 1 and not flushes:
                 _measure_spread(runs, clusters, measures)
-            servers = [_idempotent(cluster) for cluster in clusters]
+            servers = [idempotent(cluster) for cluster in clusters]
             for server in servers:
                 server.warm()
             floor = running_replicated_floor(
@@ -282,7 +282,7 @@ def small_requests(
             servers.append(_idempotent_to(Node(0, port, Path()), pids))
             for shape in shapes:
                 what = (
-                    f"one small record a request, {_described(shape)}, {counted(nodes, 'replica')}"
+                    f"one small record a request, {described(shape)}, {counted(nodes, 'replica')}"
                 )
                 rows = _alternate(runs, servers, shape, what)
                 add_rows(measures, rows[: len(clusters)], compiled_what="  with compiled modules")
@@ -322,7 +322,7 @@ def _measure_spread(
     with running_floor("produce", SPREAD_TOPIC) as (port, pid):
         servers.append(Loaded(partial(_drive_spread, port), [pid]))
         for shape in SHAPES:
-            what = f"one small record a request, acks=1, {_described(shape)}"
+            what = f"one small record a request, acks=1, {described(shape)}"
             rows = _alternate(runs, servers, shape, what)
             add_rows(measures, rows[:-1], compiled_what=f"{what}, compiled")
             _add_floor(measures, rows, "a server in Python that only appends and answers")
@@ -369,7 +369,7 @@ def _alternate(
     return measures
 
 
-def _described(shape: Shape) -> str:
+def described(shape: Shape) -> str:
     return f"{counted(shape[0], 'connection')}, {shape[1]} in flight"
 
 
@@ -381,7 +381,7 @@ def _pids(leader: Node, cluster: LocalCluster) -> list[int]:
     ]
 
 
-def _idempotent(cluster: LocalCluster) -> Loaded:
+def idempotent(cluster: LocalCluster) -> Loaded:
     """Create the topic for the client in Python."""
     first_write(cluster, TOPIC, acks=-1)
     leader = cluster.nodes[cluster.leaders(TOPIC)[0]]

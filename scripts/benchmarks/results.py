@@ -1,11 +1,7 @@
-"""The results of comparisons, as a table and as a JSON file.
-
-`scripts/bench page` writes such files into the manual and README.
-"""
+"""The results of comparisons, as a table and as a JSON file."""
 
 from __future__ import annotations
 
-import argparse
 import json
 import math
 import os
@@ -18,20 +14,61 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import LocalCluster
-from manual import comparison_plot, comparison_summary, comparison_table, pages
-from manual.comparison_table import Row, Workload, make_row
-from manual.markdown import between
 
 from benchmarks.durable import NotDurable
-from benchmarks.measures import Measure, number
+from benchmarks.measures import INDENT, Measure, number
 from raftlog.client.errors import ClientError, file_error
 from raftlog.client.files import replace_file
 
 RATIO_MIN: Final = 0.95  # Compared with another commit, a row below this has fallen back.
+MISSING: Final = "-"  # Stands for a figure that only raftlog has.
+FLOOR: Final = f"{INDENT}floor:"  # Begins the name of a measurement of a stub server.
+
+
+class Row(NamedTuple):
+    """The name of a measurement, and the figures of both systems with their unit."""
+
+    what: str
+    ours: str
+    theirs: str
+
+    @property
+    def ratio(self) -> float | None:
+        """How many times as good raftlog is.
+
+        More is better only for rates. Percentages, and figures that are not positive, have no
+        ratio.
+        """
+        if self.theirs in (MISSING, ""):
+            return None
+        ours, theirs = (
+            float(value.split()[0].replace(",", "")) for value in (self.ours, self.theirs)
+        )
+        if min(ours, theirs) <= 0 or "%" in self.ours:
+            return None
+        return ours / theirs if self.ours.endswith("/s") else theirs / ours
+
+    @property
+    def ratio_text(self) -> str:
+        if self.ratio is None:
+            return ""
+        decimals = 2 if self.ratio < 10 else 0
+        return f"{self.ratio:.{decimals}f}"
+
+
+def make_row(what: str, *, ours: str, theirs: str) -> Row:
+    """Return the row for a measurement.
+
+    A floor is measured in raftlog's place, but is not a figure of raftlog. So it goes into the
+    row's name, and both columns stay empty.
+    """
+    if what.startswith(FLOOR):
+        return Row(f"{what} ({ours})", "", "")
+    return Row(what, ours, theirs)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +109,7 @@ class Result:
 def _median(measure: Measure) -> str:
     """Return the median with its unit. It has three digits, because more would only be noise."""
     if not measure.samples:
-        return comparison_table.MISSING
+        return MISSING
     median = float(f"{statistics.median(measure.samples):.3g}")
     return f"{number(median)} {measure.unit}".strip()
 
@@ -119,7 +156,7 @@ def load(path: Path) -> dict[str, Result]:
     except OSError as error:
         raise file_error(path, error) from None
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError, OverflowError):
-        raise ClientError(f"{path} was not written by `scripts/bench kafka --save`") from None
+        raise ClientError(f"{path} was not written by `scripts/bench`") from None
 
 
 def _check(name: str, result: Result) -> None:
@@ -149,67 +186,3 @@ def save(path: Path, results: Mapping[str, Result]) -> None:
             {name: asdict(result) for name, result in {**before, **results}.items()}, indent=1
         ),
     )
-
-
-def write_page(paths: Sequence[Path], directory: Path = pages.DOCS) -> list[str]:
-    """Write the results into the full comparison, the summary and README, and draw the plot.
-
-    Return the workloads that keep their figures. Raises ClientError.
-    """
-    results = {
-        name: result
-        for path in paths
-        for name, result in load(path).items()
-        if KafkaCluster.name in result.systems
-    }
-    if not results:
-        raise ClientError(f"the files have no results of {KafkaCluster.name}")
-    page = directory / pages.COMPARISON
-    text = page.read_text(encoding="utf-8")
-    workloads = comparison_table.read(text) | {
-        name: Workload(result.machine, result.rows(KafkaCluster.name))
-        for name, result in results.items()
-    }
-    text = comparison_table.written(text, workloads, other=KafkaCluster.name)
-    try:
-        summaries = [
-            (pages.BENCHMARKS, comparison_summary.MARKER, comparison_summary.summary(text)),
-            (pages.README, comparison_summary.MARKER, comparison_summary.speeds(text)),
-            (pages.README, comparison_summary.HEADLINES_MARKER, comparison_summary.headlines(text)),
-        ]
-    except LookupError as error:
-        raise ClientError(str(error)) from None
-    contents = {page: text, directory / pages.PLOT: comparison_plot.plot(text)}
-    for name, marker, summary in summaries:
-        path = directory / name
-        before = contents.get(path) or path.read_text(encoding="utf-8")
-        contents[path] = between(before, marker, summary)
-    for path, content in contents.items():
-        replace_file(path, content, keeps_access=True)
-    return [name for name in workloads if name not in results]
-
-
-def main() -> int:
-    parser = argparse.ArgumentParser(
-        prog="scripts/bench page",
-        description="Write saved results into the manual's benchmarks and README's table.",
-    )
-    parser.add_argument(
-        "files",
-        nargs="+",
-        type=Path,
-        metavar="FILE",
-        help="from `scripts/bench kafka --save`; later files override earlier ones",
-    )
-    try:
-        kept = write_page(parser.parse_args().files)
-    except ClientError as error:
-        print(f"bench: {error}", file=sys.stderr)
-        return 1
-    if kept:
-        print(f"these workloads are not in the files, and keep their figures: {', '.join(kept)}")
-    return 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,4 +1,4 @@
-"""The generated parts of `raftlog docs sizing` and `raftlog docs sizing-formula`.
+"""The generated parts of `raftlog docs sizing`.
 
 `scripts/bench sizing` writes the measured ones. The examples follow from the page's costs.
 """
@@ -30,8 +30,7 @@ from benchmarks.sizing_formula import (
 from raftlog.text.display import counted
 
 DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
-PAGE: Final = DOCS / "internals/benchmark-comparison.md"
-EXAMPLES_PAGE: Final = DOCS / "operating/sizing.md"
+PAGE: Final = DOCS / "operating/sizing.md"
 ERROR_MAX: Final = 0.25
 RATE_SHARE_MIN: Final = 0.95
 FOREIGN_CORES_MAX: Final = 0.2
@@ -264,6 +263,5 @@ def current_examples() -> str:
 
 def write(parts: Mapping[str, str]) -> None:
     for marker, content in parts.items():
-        page = EXAMPLES_PAGE if marker == "examples" else PAGE
-        text = between(page.read_text(encoding="utf-8"), marker, content)
-        page.write_text(text, encoding="utf-8")
+        text = between(PAGE.read_text(encoding="utf-8"), marker, content)
+        PAGE.write_text(text, encoding="utf-8")

@@ -71,8 +71,12 @@ class Producers:
 
         Return the acknowledged records and the seconds of each.
         """
-        ways = (lambda: write_for_a_while(self._free), self._write_and_wait, self._write_and_commit)
-        return [self._timed(way, seconds) for way in ways]
+        ways = (self._write_and_wait, self._write_and_commit)
+        return [self.write_freely(seconds), *(self._timed(way, seconds) for way in ways)]
+
+    def write_freely(self, seconds: float) -> tuple[int, float]:
+        """Let only the first producer write. Return its acknowledged records and the seconds."""
+        return self._timed(lambda: write_for_a_while(self._free), seconds)
 
     def _timed(self, way: Callable[[], int], seconds: float) -> tuple[int, float]:
         count = 0

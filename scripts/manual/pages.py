@@ -11,7 +11,6 @@ from benchmarks import sizing_page
 from manual import (
     chaos_scenarios,
     commands,
-    comparison_plot,
     comparison_summary,
     fault_summary,
     known_uses,
@@ -29,9 +28,7 @@ from raftlog.server.dispatch.api import Api, Listeners
 
 DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
 README: Final = "../../README.md"
-PLOT: Final = "images/benchmarks.svg"
 BENCHMARKS: Final = "reference/benchmarks.md"
-COMPARISON: Final = "internals/benchmark-comparison.md"
 MODES: Final = {
     UpdateMode.READ_ONLY: "",
     UpdateMode.PER_BROKER: "broker",
@@ -114,10 +111,6 @@ def apis() -> str:
     return table(("key", "API", "brokers", "controllers", "difference from Kafka"), rows)
 
 
-def comparison_page() -> str:
-    return (DOCS / COMPARISON).read_text(encoding="utf-8")
-
-
 def benchmarks_page() -> str:
     return (DOCS / BENCHMARKS).read_text(encoding="utf-8")
 
@@ -157,24 +150,22 @@ GENERATED: Final = {
     "reference/problem-codes.md": {"causes": problem_codes.causes, "checks": problem_codes.checks},
     "reference/python.md": {"library": python_names.library, "testing": python_names.test_kit},
     "reference/postgres-sql.md": {"uses": known_uses.uses, "words": known_uses.words},
-    COMPARISON: {"formula": sizing_page.formula},
-    "operating/sizing.md": {"examples": sizing_page.current_examples},
-    BENCHMARKS: {comparison_summary.MARKER: lambda: comparison_summary.summary(comparison_page())},
+    "operating/sizing.md": {
+        "examples": sizing_page.current_examples,
+        "formula": sizing_page.formula,
+    },
     README: {
         comparison_summary.HEADLINES_MARKER: lambda: comparison_summary.headlines(
-            comparison_page()
+            benchmarks_page()
         ),
         fault_summary.MARKER: lambda: fault_summary.faults(benchmarks_page()),
-        comparison_summary.MARKER: lambda: comparison_summary.speeds(comparison_page()),
+        comparison_summary.MARKER: lambda: comparison_summary.speeds(benchmarks_page()),
     },
-    PLOT: {},
 }
 
 
 def current(name: str) -> str:
-    """Return a page with its generated parts as they should be, or a plot."""
-    if name == PLOT:
-        return comparison_plot.plot(comparison_page())
+    """Return a page with its generated parts as they should be."""
     text = (DOCS / name).read_text(encoding="utf-8")
     for marker, generate in GENERATED[name].items():
         text = between(text, marker, generate())

@@ -17,7 +17,7 @@ import pytest
 import typer
 import yaml
 from manual import fault_summary, pages
-from manual.markdown import between, inside
+from manual.markdown import between
 from raftlog_cli.commands.docs import anchor_of, read_page
 from raftlog_cli.main import make_app, run
 
@@ -127,14 +127,6 @@ def test_the_headline_figures_of_the_readme_are_those_of_the_benchmarks() -> Non
     figures = re.findall(r"[\d.,]+ (?:s|MiB|records/s)\b", highlights)
     assert figures
     assert [figure for figure in figures if f"| {figure} |" not in summary] == []
-
-
-def test_the_readme_shows_each_row_of_the_summary_that_raftlog_loses() -> None:
-    readme = (ROOT / "README.md").read_text(encoding="utf-8").splitlines()
-    summary = inside(pages.benchmarks_page(), "summary").splitlines()
-    lost = [row for row in summary if "**Apache Kafka" in row]
-    assert lost
-    assert [row for row in lost if row not in readme] == []
 
 
 def test_the_readme_counts_the_power_cuts_as_the_manual_does() -> None:

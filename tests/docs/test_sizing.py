@@ -19,8 +19,7 @@ from raftlog_cli.commands.docs import read_page
 from raftlog.client.errors import ClientError
 from tests.manual_pages import blocks
 
-PAGE = read_page("sizing-formula")
-EXAMPLES_PAGE = read_page("sizing")
+PAGE = read_page("sizing")
 NETWORK = {
     "produced kB": 1000.0,
     "replicated kB": 1000.0,
@@ -42,7 +41,7 @@ def row(name: str) -> list[float]:
     """Return the figures in a row of the page's examples."""
     cells = re.findall(
         rf"^\| {re.escape(name)} \| (.*) \|$",
-        EXAMPLES_PAGE.partition("<!-- examples -->")[2],
+        PAGE.partition("<!-- examples -->")[2],
         re.MULTILINE,
     )[0]
     return [float(cell.replace(",", "")) for cell in cells.split(" | ")]

@@ -7,14 +7,13 @@ import signal
 from pathlib import Path
 
 import pytest
-from benchmarks import beside_kafka
+from benchmarks import beside_kafka, release_page
 from benchmarks.comparing import Comparison, Kinds, in_turns
 from benchmarks.measures import Measure
-from benchmarks.results import Result, load, save, this_machine, write_page
+from benchmarks.results import Result, Row, load, save, this_machine
 from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import LocalCluster
-from manual import comparison_table, pages
-from manual.comparison_table import Row, Workload
+from manual import pages
 
 from raftlog.client.errors import ClientError
 
@@ -40,29 +39,21 @@ def failing(runs: int, kinds: Kinds) -> Comparison:
 def docs(tmp_path: Path) -> Path:
     """A copy of the files that `write_page` changes."""
     directory = tmp_path / "raftlog" / "docs"
-    for name in (pages.BENCHMARKS, pages.COMPARISON, pages.PLOT, pages.README):
+    for name in (pages.BENCHMARKS, pages.README):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(pages.DOCS / name, directory / name)
     return directory
 
 
-def test_the_medians_reach_the_page_although_another_workload_fails(
-    docs: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_the_medians_are_saved_although_another_workload_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(beside_kafka, "WORKLOADS", {"logins": failing, "tls": made_up})
-    page = docs / pages.COMPARISON
     saved = tmp_path / "saved.json"
-    before = comparison_table.read(page.read_text(encoding="utf-8"))
     assert beside_kafka.compare(["logins", "tls"], KINDS, runs=3, path=saved) == ["logins"]
-    assert "logins" in write_page([saved], docs)
-    text = page.read_text(encoding="utf-8")
     rows = [Row("writes", "2,000 /s", "4,000 /s"), Row("  their latency", "2.00 µs", "4.00 µs")]
-    assert comparison_table.read(text) == before | {"tls": Workload(this_machine(), rows)}
+    assert load(saved)["tls"].rows(KafkaCluster.name) == rows
     assert f"Python {platform.python_version()}" in this_machine()
-    assert (
-        "| writes | 2,000 /s | 4,000 /s | **0.50** |\n| … their latency | 2.00 µs | 4.00 µs | 2.0 |"
-    ) in text
-    assert ">writes<" in (docs / pages.PLOT).read_text(encoding="utf-8")
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
@@ -101,42 +92,46 @@ def test_a_floor_does_not_stand_in_the_column_of_raftlog() -> None:
     assert result.rows(KafkaCluster.name) == [Row("  floor: a stub (68,400 /s)", "", "")]
 
 
-def test_the_page_leaves_out_details_but_no_loss() -> None:
-    shown = [Row("writes", "2 /s", "1 /s"), Row("  CPU of the leader", "2 µs", "1 µs")]
-    left_out = [Row("  CPU of the client", "1 µs", "2 µs"), Row("stop", "1 s", "-")]
-    workloads = {"tls": Workload("m", shown + left_out)}
-    page = comparison_table.written(pages.comparison_page(), workloads, other="Kafka")
-    assert comparison_table.read(page) == {"tls": Workload("m", shown)}
+def result_of(unit: str, *figures: float, machine: str = "Some machine") -> Result:
+    """Return the figures of raftlog, of Apache Kafka with its defaults, and of a flushing one."""
+    names = (LocalCluster.name, KafkaCluster.name, release_page.KAFKA_FLUSHING)
+    rows = ([Measure("what", unit, samples=[0, each, 10 * each])] * 2 for each in figures)
+    return Result(machine, dict(zip(names, rows, strict=False)))
 
 
-def test_results_without_a_row_of_the_summary_are_refused(docs: Path) -> None:
-    save(docs / "saved.json", {"nodes": Result("m", {kind.name: [] for kind in KINDS})})
-    with pytest.raises(ClientError, match="the summary needs the row"):
-        write_page([docs / "saved.json"], docs)
-
-
-def write_loss(docs: Path, name: str, *, machine: str | None = None) -> None:
-    """Write a result in which raftlog loses each row. By default, its machine stays the same."""
-    before = comparison_table.read(pages.comparison_page())[name]
-    systems = {
-        kind.name: [Measure(row.what, "/s", samples=[rate]) for row in before.rows]
-        for kind, rate in zip(KINDS, (100, 300), strict=True)
+def test_a_run_reaches_both_pages_with_its_losses_and_its_missing_rows(docs: Path) -> None:
+    results = {
+        "nodes": result_of("s", 1, 12),
+        "failover": result_of("s", 0.2, 10),
+        "single-1x1": result_of("/s", 1000, 2000, 250),
+        "offset-commit": result_of("ms", 1, 3, 0.5),
     }
-    save(docs / "saved.json", {name: Result(machine or before.machine, systems)})
-    write_page([docs / "saved.json"], docs)
-
-
-def test_a_result_reaches_the_summary_and_the_readme(docs: Path) -> None:
-    write_loss(docs, "durable")
+    save(docs / "saved.json", results)
+    release_page.write_page(docs / "saved.json", docs)
     for name in (pages.BENCHMARKS, pages.README):
         text = (docs / name).read_text(encoding="utf-8")
-        assert "| 100 /s | 300 /s | **Apache Kafka, 3.0 times** |" in text
+        assert "| 1,000 /s | 250 /s | 2,000 /s | 4.0 | **0.50, behind** |" in text
+        assert "| commit an offset | 1.0 ms | 0.50 ms | 3.0 ms | **0.50, behind** | 3.0 |" in text
+        assert "| commit an empty transaction | not measured |" in text
+        assert "\nSome machine.\n" in text
+    assert "resume 0.20 s after a leader is killed" in text
+    assert "Apache Kafka needs 12 s to start" in text
 
 
-def test_a_summary_of_different_machines_is_refused(docs: Path) -> None:
-    with pytest.raises(ClientError, match="different machines"):
-        write_loss(docs, "nodes", machine="another")
-    assert (docs / pages.COMPARISON).read_text(encoding="utf-8") == pages.comparison_page()
+@pytest.mark.parametrize(
+    "other",
+    [
+        {"failover": result_of("s", 1, 2, machine="Another")},
+        {"tls": result_of("s", 1, 2)},
+        {"delay": result_of("ms", 1, 2)},
+    ],
+    ids=["another machine", "another command", "a missing column"],
+)
+def test_results_that_are_not_of_one_run_are_refused(docs: Path, other: dict[str, Result]) -> None:
+    save(docs / "saved.json", {"nodes": result_of("s", 1, 12), **other})
+    with pytest.raises(ClientError, match="the results of one run"):
+        release_page.write_page(docs / "saved.json", docs)
+    assert (docs / pages.BENCHMARKS).read_text(encoding="utf-8") == pages.benchmarks_page()
 
 
 def saved_with(machine: object = "m", *, ours: int = 1, **changes: object) -> str:
