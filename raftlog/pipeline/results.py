@@ -18,7 +18,14 @@ from raftlog.ids import (
     TopicPartition,
 )
 from raftlog.records.identity import mirror_configs
-from raftlog.records.record_reader.reader import READ_COMMITTED, Events, Reader, Selection, Tail
+from raftlog.records.record_reader.reader import (
+    READ_COMMITTED,
+    Events,
+    Reader,
+    Selection,
+    Tail,
+    records_in,
+)
 
 from .owners import group_kind
 
@@ -52,7 +59,7 @@ def _last_header_names(reader: Reader, key: TopicPartition, offsets: range) -> s
     """Return None if the partition has no records, or its last ones can't be read."""
     tail = Tail({key: (offsets.start, offsets.stop)}, TAIL_RECORDS)
     try:
-        records = list(reader.newest(Selection(), tail))
+        records = list(records_in(reader.newest(Selection(), tail)))
     except Unreachable:
         raise
     except ClientError:  # If the caller needs these records, it gets the error itself.

@@ -2,7 +2,7 @@
 
 1. `ConsumeOptions` checks the arguments, without a connection.
 2. `Consumption` looks up the topics and offsets in the cluster.
-3. `Consumption.open_reader` connects a reader, and `Consumption.records` starts it.
+3. `Consumption.open_reader` connects a reader, and `Consumption.chunks` starts it.
 
 `Behavior` lists what the method and the command do differently.
 """
@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -34,11 +35,13 @@ from .record_reader.reader import (
     MESSAGES_PER_POLL_MAX,
     READ_COMMITTED,
     READ_UNCOMMITTED,
+    Chunk,
     Events,
     Following,
     Reader,
     Selection,
     Tail,
+    records_in,
 )
 from .share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
 from .text.record_types import Consumed
@@ -324,18 +327,23 @@ class Consumption:
         )
 
     def records(self, reader: Reader | ShareReader) -> Generator[Consumed]:
-        """Bring the reader to its start, and return its records.
+        """Like `chunks`, but return the records one by one."""
+        return records_in(self.chunks(reader))
+
+    def chunks(self, reader: Reader | ShareReader) -> Generator[Chunk]:
+        """Bring the reader to its start, and return its records in chunks.
 
         Raises ClientError, and so does the generator.
         """
         options = self._options
         if isinstance(reader, ShareReader):
-            return reader.records(
+            records = reader.records(
                 answer=options.acknowledge,
                 count=options.count,
                 follow=options.follow,
                 may_repeat=options.follow or options.behavior.repeats_released,
             )
+            return _singly(records)
         selection = self._selection
         if options.follow:
             selection = replace(selection, on_poll=lambda: self._notes.look(reader.hidden))
@@ -346,10 +354,10 @@ class Consumption:
             reader.subscribe()
         else:
             reader.seek(self._range)
-        return self._with_notes(reader, reader.records(selection))
+        return self._with_notes(reader, reader.chunks(selection))
 
-    def _with_notes(self, reader: Reader, records: Generator[Consumed]) -> Generator[Consumed]:
-        yield from records
+    def _with_notes(self, reader: Reader, chunks: Generator[Chunk]) -> Generator[Chunk]:
+        yield from chunks
         options = self._options
         if reader.selected == options.count:
             return
@@ -358,6 +366,13 @@ class Consumption:
             # The reader has passed the transactions that have ended meanwhile.
             hidden = {key: offset for key, offset in reader.hidden.items() if key in hidden}
         self._notes.finish(hidden)
+
+
+def _singly(records: Generator[Consumed]) -> Generator[Chunk]:
+    """Yield a chunk for each record, because a share group acknowledges each one."""
+    with closing(records):
+        for record in records:
+            yield [record]
 
 
 def _selection_of(

@@ -17,6 +17,7 @@ from .linear_regex import bytes_searcher, name_matcher
 
 SEARCH_S_MAX: Final = 0.5  # CPU time for one string and an expression that needs backtracking.
 READ_OTHERWISE: Final = ("{,", "[:")  # RE2 accepts these, with another meaning.
+SPECIAL: Final = re.compile(rb"[.^$*+?{}\[\]\\|()]")
 
 
 class TooSlow(ValueError):
@@ -34,6 +35,8 @@ def searcher(pattern: bytes, *, may_signal: bool = True) -> Callable[[bytes], bo
 
     Raises ValueError for an invalid pattern. The returned function raises TooSlow.
     """
+    if not SPECIAL.search(pattern):  # A call of RE2 takes longer than this whole search.
+        return lambda data: data.find(pattern) >= 0
     in_bytes = _searcher(pattern, bytes_searcher, may_signal=may_signal)
     try:
         in_string = _searcher(

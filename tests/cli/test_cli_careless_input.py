@@ -74,7 +74,7 @@ def test_whole_objects_on_lines_of_their_own_may_belong_to_a_document() -> None:
 
 def test_json_that_is_cut_off_is_shown() -> None:
     assert readable(CUT).count("<span") == 2
-    assert compile_format("%J", for_terminal=True, colour=coloured_json)(consumed(CUT)) == CUT
+    assert compile_format("%J", for_terminal=True, colour=coloured_json)([consumed(CUT)]) == CUT
 
 
 def test_indenting_does_not_multiply_the_size() -> None:

@@ -348,23 +348,37 @@ def test_a_record_without_json_has_no_fields() -> None:
 
 def test_formats() -> None:
     assert (
-        compile_format(r"%t/%p@%o %T %k=%v [%h] 100%%\n")(CONSUMED)
+        compile_format(r"%t/%p@%o %T %k=%v [%h] 100%%\n")([CONSUMED])
         == b"flights/3@42 1700000000000 UA=late [a=1,b] 100%\n"
     )
-    assert compile_format(r"\t\\\0")(CONSUMED) == b"\t\\\0"
+    assert compile_format(r"\t\\\0")([CONSUMED]) == b"\t\\\0"
     assert (
-        compile_format("%D %J")(CONSUMED._replace(value=b'{"a":[1]}'))
+        compile_format("%D %J")([CONSUMED._replace(value=b'{"a":[1]}')])
         == b'2023-11-14T22:13:20.000Z {\n  "a": [\n    1\n  ]\n}'
     )
     assert (
         compile_format("%J", for_terminal=True, colour=coloured_json)(
-            CONSUMED._replace(value=b'{"a":"\x9b"}')
+            [CONSUMED._replace(value=b'{"a":"\x9b"}')]
         ).count(b"\x1b[")
         > 2
     )
     assert (
-        compile_format("%k%v%T")(CONSUMED._replace(key=None, value=None, timestamp_ms=None)) == b""
+        compile_format("%k%v%T")([CONSUMED._replace(key=None, value=None, timestamp_ms=None)])
+        == b""
     )
+
+
+def test_a_format_is_repeated_for_each_record() -> None:
+    records = [CONSUMED, CONSUMED._replace(offset=43, key=None, value=b"%s")]
+    assert compile_format(r"<%o%k %v>\n")(records) == b"<42UA late>\n<43 %s>\n"
+    assert compile_format("-")(records) == b"--"
+
+
+def test_a_json_line_is_spelled_like_the_standard_library_does() -> None:
+    text = "".join(map(chr, range(0x100))) + '\u2028😀", "a":1'
+    line = json_line(CONSUMED._replace(value=text.encode(), headers=[(text, b"\xff")]))
+    assert json.loads(line)["value"] == text
+    assert line == json.dumps(json.loads(line), ensure_ascii=False).encode() + b"\n"
 
 
 @pytest.mark.parametrize("text", ["%x", "%", "\\", "\\q", "abc%"])
@@ -378,7 +392,7 @@ def test_control_characters_of_records_are_escaped_for_a_terminal() -> None:
         key=b"\x1b[2J\r", value="tab\t\x85\x7f é\n".encode() + b"\x9b", headers=[("\x07", b"\0")]
     )
     assert (
-        compile_format("\x1b%k %v %h", for_terminal=True)(record).decode()
+        compile_format("\x1b%k %v %h", for_terminal=True)([record]).decode()
         == "\x1b" + r"\u001b[2J\u000d tab" + "\t" + r"\u0085\u007f é" + "\n" + r"\x9b \u0007=\u0000"
     )
 

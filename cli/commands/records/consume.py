@@ -22,6 +22,7 @@ from raftlog.records.record_reader.reader import (
 )
 from raftlog.records.share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
 from raftlog.records.text.csv_output import CellGuard
+from raftlog.records.text.output_formats import Format
 from raftlog.records.text.record_types import Consumed
 
 from ...command import CommandSession, command
@@ -298,7 +299,7 @@ def print_records(
     session: CommandSession,
     topics: Sequence[str],
     options: ConsumeOptions,
-    write: Callable[[Consumed], bytes],
+    write: Format,
     registry: str | None,
 ) -> None:
     """Print the records until their end or Ctrl-C. Raises ClientError."""
@@ -310,7 +311,7 @@ def print_records(
         reader: Reader | ShareReader = consumption.open_reader(printer, decode)
     try:
         with _reading(reader, options):
-            has_ended = printer.print_all(consumption.records(reader))
+            has_ended = printer.print_all(consumption.chunks(reader))
     finally:
         leave(reader)
     if has_ended and isinstance(reader, Reader) and not reader.selected and sys.stderr.isatty():

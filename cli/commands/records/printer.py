@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.client.interrupts import Interrupts
 from raftlog.records.consuming import ConsumeOptions
-from raftlog.records.record_reader.reader import DELIVERY_WAIT_S, POLL_S, Events, Reader
+from raftlog.records.record_reader.reader import DELIVERY_WAIT_S, POLL_S, Chunk, Events, Reader
 from raftlog.records.share_groups.share_reader import ShareReader
 from raftlog.records.text.csv_output import CSV_HEADER, CellGuard, csv_record
-from raftlog.records.text.output_formats import compile_format, json_line, printable_bytes
+from raftlog.records.text.output_formats import Format, compile_format, json_lines, printable_bytes
 from raftlog.records.text.record_types import Consumed
 from raftlog.system.pipes import Delivery, check_reader
 from raftlog.text.display import printable
@@ -36,7 +36,7 @@ class Printer(Events):
 
     def __init__(
         self,
-        write: Callable[[Consumed], bytes],
+        write: Format,
         waiting_for: Callable[[], str],
         options: ConsumeOptions,
     ) -> None:
@@ -51,22 +51,29 @@ class Printer(Events):
         # The program that reads our output may have stopped reading.
         self._interrupts = Interrupts(is_impatient=True)
 
-    def print_all(self, records: Generator[Consumed]) -> bool:
+    def print_all(self, chunks: Generator[Chunk]) -> bool:
         """Print the records. Return True at their end, and False after Ctrl-C.
 
         Raises an OSError if the reader of the pipe has ended first.
         """
         try:
-            with self._interrupts, closing(records):
-                for record in records:
+            with self._interrupts, closing(chunks):
+                for chunk in chunks:
                     self._status.clear()
-                    self._printed_bytes += sys.stdout.buffer.write(self._write(record))
-                    self._printed += 1
+                    self._print(self._write(chunk))
+                    self._printed += len(chunk)
         except KeyboardInterrupt:
             return False
         finally:
             self._status.clear()
         return True
+
+    def _print(self, text: bytes) -> None:
+        # If the output is unbuffered, a signal can end a write early.
+        while text:
+            size_bytes = sys.stdout.buffer.write(text)
+            self._printed_bytes += size_bytes
+            text = text[size_bytes:]
 
     def polling(self) -> None:
         self._interrupts.check()
@@ -129,17 +136,15 @@ def leave(reader: Reader | ShareReader) -> None:
         reader.close()
 
 
-def writer(
-    form: str | None, *, pretty: bool, as_json: bool, guard: CellGuard
-) -> Callable[[Consumed], bytes]:
-    """Return the function that turns a record into output. Raises InvalidArgument."""
+def writer(form: str | None, *, pretty: bool, as_json: bool, guard: CellGuard) -> Format:
+    """Return the function that turns records into output. Raises InvalidArgument."""
     if sum((form is not None, pretty, as_json)) > 1:
         raise InvalidArgument("--format, --pretty and --json exclude each other")
     for_terminal = sys.stdout.isatty()
     if form is not None and form.lower() == "csv":
         return csv_writer(guard, for_terminal=for_terminal)
     if as_json or (form is not None and form.lower() in JSON_FORMS):
-        return printable_json_line if for_terminal else json_line
+        return printable_json_lines if for_terminal else json_lines
     if form is not None and len(form) > 1 and form.replace("-", "").isalnum():
         print_error(
             f"warning: --format {form} prints this word for each record; use csv, json, "
@@ -152,16 +157,16 @@ def writer(
     )
 
 
-def printable_json_line(record: Consumed) -> bytes:
-    return printable(json_line(record).decode()).encode()
+def printable_json_lines(records: Sequence[Consumed]) -> bytes:
+    return printable(json_lines(records).decode()).encode()
 
 
-def csv_writer(guard: CellGuard, *, for_terminal: bool) -> Callable[[Consumed], bytes]:
-    """Return a function that formats a record as CSV. Its first result includes the header."""
+def csv_writer(guard: CellGuard, *, for_terminal: bool) -> Format:
+    """Return a function that formats records as CSV. Its first result includes the header."""
     before = iter([CSV_HEADER])
 
-    def write(record: Consumed) -> bytes:
-        lines = next(before, b"") + csv_record(record, guard)
+    def write(records: Sequence[Consumed]) -> bytes:
+        lines = next(before, b"") + b"".join([csv_record(record, guard) for record in records])
         return printable_bytes(lines.replace(b"\r\n", b"\n")) if for_terminal else lines
 
     return write

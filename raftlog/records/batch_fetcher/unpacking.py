@@ -176,6 +176,7 @@ class Batches:
         self.leader_epoch = -1  # The leader epoch of the current batch.
         self.compacted_offset = -1  # As in CommittedBatches, for the batches that were opened.
         self.size_bytes = len(data)
+        self.unpacked_bytes = 0  # The size of what was opened so far, without compression.
         self._data = data
         self._aborted = aborted
 
@@ -307,6 +308,7 @@ class Batches:
                 content = data[start + HEADER_BYTES : position]
                 if header.attributes & COMPRESSION_MASK:
                     content = self._decompressed(header, content, size_bytes_max)
+                self.unpacked_bytes += len(content)
                 wanted_end = self.end_offset if end is None else min(end, self.end_offset)
                 yield Packed(content, header, self.key, self.offset, wanted_end, self.broker)
             self.offset = max(self.offset, self.end_offset)
@@ -329,6 +331,7 @@ class Batches:
                     self.compacted_offset = record.offset - 1
                 next_offset = max(next_offset, record.offset + 1)
                 if record.offset in wanted:
+                    self.unpacked_bytes += len(record.key or b"") + len(record.value or b"")
                     yield record
         self.offset = max(self.offset, self.end_offset)
 

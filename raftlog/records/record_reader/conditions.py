@@ -42,9 +42,15 @@ class FieldCondition(NamedTuple):
 
         One matching document is enough. For `!=`, the field must differ in each that has it.
         """
-        fields = (field_of(document, self.path) for document in documents)
-        results = [self._is_met(field) for field in fields if field is not MISSING]
-        return any(results) and (self.operator != "!=" or all(results))
+        is_met = False
+        for document in documents:
+            if (found := field_of(document, self.path)) is MISSING:
+                continue
+            if self._is_met(found):
+                is_met = True
+            elif self.operator == "!=":
+                return False
+        return is_met
 
     def _is_met(self, found: Any) -> bool:
         if self.operator in ("=", "!="):

@@ -91,8 +91,18 @@ def _place(record: Consumed) -> str:
     return f"{record.topic}-{record.partition}, offset {record.offset}"
 
 
-def _is_met(alternatives: Alternatives, documents: Sequence[Any]) -> bool:
-    return any(all(field.is_met_in(documents) for field in fields) for fields in alternatives)
+def _are_met(required: Sequence[Alternatives], documents: Sequence[Any]) -> bool:
+    """This runs for each record, and loops take a third of the time of `any` and `all`."""
+    for alternatives in required:
+        for fields in alternatives:
+            for field in fields:
+                if not field.is_met_in(documents):
+                    break
+            else:
+                break  # This alternative is met.
+        else:
+            return False
+    return True
 
 
 def _having(
@@ -113,7 +123,7 @@ def _having(
             documents = _documents_of(record)
             if names.unseen:
                 names.compare(documents)
-            return is_candidate and all(_is_met(each, documents) for each in required)
+            return is_candidate and _are_met(required, documents)
         except RecursionError:
             if is_candidate and next(notes) < NOTES_MAX:
                 note(

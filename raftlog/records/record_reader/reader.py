@@ -2,7 +2,7 @@
 
 In a consumer group, delivery is at least once. The order of the steps ensures that:
 
-1. The reader yields a record, and the caller asks for the next one.
+1. The reader yields a chunk of records, and the caller asks for the next one.
 2. `Events.flush` lets the caller write out what it has buffered.
 3. `Events.delivered_bytes` says that this output has arrived, for example that it has left a pipe.
 4. Only then is the offset after the record stored for the next commit.
@@ -46,8 +46,11 @@ if TYPE_CHECKING:
 
 # Equal to a TopicPartition, and faster to create for each record.
 Place: TypeAlias = tuple[str, int]
+Chunk: TypeAlias = list[Consumed]  # It is never empty.
 
 MESSAGES_PER_POLL_MAX: Final = 500
+# A chunk ends when this much has been unpacked for it, because its records may be large.
+CHUNK_BYTES_MAX: Final = 1 << 20
 POLL_S: Final = 0.2
 # Unless it follows, a reader gives up after this time without an answer. Long enough for a
 # failover.
@@ -79,7 +82,7 @@ class Selection:
     is_wanted: Callable[[Consumed], bool] = lambda record: True
     count: int | None = None
     follow: bool = False
-    # After this many records, a member of a group stores its offset and polls again.
+    # The records that are read for one chunk. Then a member stores its offset and polls again.
     batch_max: int = MESSAGES_PER_POLL_MAX
     # While this returns False, a member of a group stores no offsets.
     may_commit: Callable[[], bool] = lambda: True
@@ -386,8 +389,8 @@ class Reader:
             for key, (start, _) in bounds.items()
         }
 
-    def newest(self, selection: Selection, tail: Tail) -> Generator[Consumed]:
-        """Yield the newest selected records, sorted by time.
+    def newest(self, selection: Selection, tail: Tail) -> Generator[Chunk]:
+        """Yield the newest selected records in chunks, sorted by time.
 
         With `selection.follow`, continue with new records. Raises ClientError.
         """
@@ -402,12 +405,12 @@ class Reader:
 
         self._read_back(tail.bounds, tail.count, take)
         for *_, record in sorted(newest):
-            yield record
+            yield [record]
             self.selected += 1
         self._events.flush()
         if selection.follow:
             self.assign({key: end for key, (_, end) in tail.bounds.items()}, {})
-            yield from self.records(selection)
+            yield from self.chunks(selection)
 
     def _read_back(self, bounds: Bounds, count: int, take: Callable[[Consumed], bool]) -> None:
         """Read each partition backwards, in growing windows.
@@ -440,7 +443,13 @@ class Reader:
         self.selected = selected
 
     def records(self, selection: Selection) -> Generator[Consumed]:
+        """Like `chunks`, but yield the records one by one."""
+        return records_in(self.chunks(selection))
+
+    def chunks(self, selection: Selection) -> Generator[Chunk]:
         """Yield the selected records until the end or the count.
+
+        A chunk has only records that have arrived together, so none waits for later ones.
 
         Raises ClientError, Unreachable.
         """
@@ -567,7 +576,7 @@ class Reader:
         if isinstance(fetched, Recreated):
             self._restart_in_new_topic(fetched)
         elif not isinstance(fetched, Lost):
-            self._current = fetched, self._records_in(fetched)
+            self._current = fetched, self._unpacked(fetched)
             if self._member is not None:
                 self._note_topic_id(key)
                 self._note_position(key, fetched.offset)
@@ -668,7 +677,7 @@ class Reader:
         if not self._may_have_gaps[key.topic]:
             self._events.warn(gap.problem)
 
-    def _records_in(self, batches: Batches) -> Iterator[Consumed]:
+    def _unpacked(self, batches: Batches) -> Iterator[Consumed]:
         end = self._ends.get(batches.key)
         if self._times_ms is None:
             yield from batches.checked(end)
@@ -684,42 +693,65 @@ class Reader:
 
     def _take(
         self, batches: Batches, records: Iterator[Consumed], count: int, selection: Selection
-    ) -> Generator[Consumed]:
-        """Read at most `count` records, and yield the wanted ones.
+    ) -> Generator[Chunk]:
+        """Read at most `count` records, and yield the wanted ones as one chunk.
 
-        A group will commit the offset after all records that were read, wanted or not.
+        A group will commit the offset after all records that were read, wanted or not. An error is
+        raised after the records before it have been yielded.
         """
         decode = self._decode
         is_wanted = selection.is_wanted
-        first = offset = epoch = None
+        bytes_max = batches.unpacked_bytes + CHUNK_BYTES_MAX
+        chunk: Chunk = []
+        read = 0
+        first = last = failure = None
+        epoch = NO_LEADER_EPOCH
         try:
             for record in islice(records, count):
                 if decode is not None:
                     record = decode(record)
-                self.read += 1
+                read += 1
                 if is_wanted(record):
-                    yield record
-                    self.selected += 1
-                offset = record.offset
+                    chunk.append(record)
+                last = record
                 epoch = batches.leader_epoch
                 if first is None:
-                    first = offset, epoch
+                    first = record.offset, epoch
+                if batches.unpacked_bytes > bytes_max:
+                    break
+        except Exception as error:
+            failure = error
+        self.read += read
+
+        try:
+            if chunk:
+                yield chunk
+                self.selected += len(chunk)
         finally:
             # Flush first, so that only records that the caller has written out are committed. That
             # can fail if the reader of a pipe has ended, or if the disk is full.
             self._events.flush()
-            if self._member is not None:
-                if first is not None:
-                    self._first_reads.setdefault(batches.key, first)
-                if self._current is None:
-                    # Also pass the markers and aborted records after the last record.
-                    self._reach(batches.key, batches.offset, batches.leader_epoch)
-                elif offset is not None and epoch is not None:
-                    self._reach(batches.key, offset + 1, epoch)
+        if self._member is not None:
+            if first is not None:
+                self._first_reads.setdefault(batches.key, first)
+            if self._current is None:
+                # Also pass the markers and aborted records after the last record.
+                self._reach(batches.key, batches.offset, batches.leader_epoch)
+            elif last is not None:
+                self._reach(batches.key, last.offset + 1, epoch)
+        if failure is not None:
+            raise failure
 
     def _reach(self, key: TopicPartition, offset: int, epoch: int) -> None:
         self._pending.add(key, (offset, epoch), written_bytes=self._events.written_bytes)
         self._store_delivered()
+
+
+def records_in(chunks: Generator[Chunk]) -> Generator[Consumed]:
+    """Yield the records one by one. A group commits a chunk only after its last record."""
+    with closing(chunks):
+        for chunk in chunks:
+            yield from chunk
 
 
 def _truncation_warning(key: TopicPartition, *, offset: int, end: int) -> str:

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import base64
-import json
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, TypeAlias
 
 from raftlog.client.errors import InvalidArgument
 from raftlog.text import exact_json
@@ -14,7 +13,13 @@ from raftlog.text.display import iso_time, printable
 
 from .record_types import Consumed
 
+Format: TypeAlias = Callable[[Sequence[Consumed]], bytes]
+
 ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", "\\": "\\"}
+
+
+def json_lines(records: Sequence[Consumed]) -> bytes:
+    return b"".join(map(json_line, records))
 
 
 def json_line(record: Consumed) -> bytes:
@@ -22,27 +27,32 @@ def json_line(record: Consumed) -> bytes:
 
     Bytes that are not UTF-8 are in base64.
     """
+    topic, number, offset, time_ms, key, value, headers, _, _, plain, is_decoded = record
     fields: dict[str, Any] = {
-        "topic": record.topic,
-        "partition": record.partition,
-        "offset": record.offset,
-        "timestamp": record.timestamp_ms,
+        "topic": topic,
+        "partition": number,
+        "offset": offset,
+        "timestamp": time_ms,
     }
-    for name, content, problem in (
-        ("key", record.key, record.key_problem),
-        ("value", record.value, record.value_problem),
-    ):
-        text = _json_content(content)
-        fields |= {f"{name}_base64": text["base64"]} if isinstance(text, dict) else {name: text}
-        if problem or name in record.plain:
-            fields[f"{name}_error"] = (
-                problem or f"the {name} was not written with a schema registry"
-            )
-    if record.is_decoded:
+    _add_part(fields, "key", key, record.key_problem, plain)
+    _add_part(fields, "value", value, record.value_problem, plain)
+    if is_decoded:
         fields["decoded"] = True
-    if record.headers:
-        fields["headers"] = [[name, _json_content(value)] for name, value in record.headers]
-    return json.dumps(fields, ensure_ascii=False).encode() + b"\n"
+    if headers:
+        fields["headers"] = [[name, _json_content(content)] for name, content in headers]
+    return exact_json.dumps(fields) + b"\n"
+
+
+def _add_part(
+    fields: dict[str, Any], name: str, content: bytes | None, problem: str, plain: Sequence[str]
+) -> None:
+    text = _json_content(content)
+    if type(text) is dict:
+        fields[f"{name}_base64"] = text["base64"]
+    else:
+        fields[name] = text
+    if problem or name in plain:
+        fields[f"{name}_error"] = problem or f"the {name} was not written with a schema registry"
 
 
 def printable_bytes(content: bytes) -> bytes:
@@ -52,7 +62,7 @@ def printable_bytes(content: bytes) -> bytes:
 
 def compile_format(
     text: str, *, for_terminal: bool = False, colour: Callable[[bytes], bytes] = bytes
-) -> Callable[[Consumed], bytes]:
+) -> Format:
     r"""Return a function that formats records. Raises InvalidArgument.
 
     The format has %k for the key, %v value, %J value as indented JSON, %o offset, %p partition, %t
@@ -60,41 +70,58 @@ def compile_format(
     escapes \n, \t, \r, \0 and \\. `for_terminal` escapes the control characters in records, but not
     those in the format. `colour` adds colours to indented JSON.
     """
-    escaped = printable_bytes if for_terminal else bytes
-    writers: dict[str, Callable[[Consumed], bytes]] = {
-        "k": lambda record: escaped(record.key or b""),
-        "v": lambda record: escaped(record.value or b""),
-        "J": lambda record: colour(escaped(indented_json(record.value or b""))),
-        "o": lambda record: b"%d" % record.offset,
-        "p": lambda record: b"%d" % record.partition,
-        "t": lambda record: record.topic.encode(),
-        "T": lambda record: b"" if record.timestamp_ms is None else b"%d" % record.timestamp_ms,
-        "D": lambda record: (
-            b"" if record.timestamp_ms is None else iso_time(record.timestamp_ms).encode()
+
+    def escaped(texts: Iterable[bytes]) -> Iterable[bytes]:
+        return map(printable_bytes, texts) if for_terminal else texts
+
+    # Each function returns one field of all records.
+    writers: dict[str, Callable[[Sequence[Consumed]], Iterable[bytes]]] = {
+        "k": lambda records: escaped([each.key or b"" for each in records]),
+        "v": lambda records: escaped([each.value or b"" for each in records]),
+        "J": lambda records: map(
+            colour, escaped([indented_json(each.value or b"") for each in records])
         ),
-        "h": lambda record: escaped(headers_text(record.headers)),
+        "o": lambda records: [b"%d" % each.offset for each in records],
+        "p": lambda records: [b"%d" % each.partition for each in records],
+        "t": lambda records: [each.topic.encode() for each in records],
+        "T": lambda records: [
+            b"" if each.timestamp_ms is None else b"%d" % each.timestamp_ms for each in records
+        ],
+        "D": lambda records: [
+            b"" if each.timestamp_ms is None else iso_time(each.timestamp_ms).encode()
+            for each in records
+        ],
+        "h": lambda records: escaped([headers_text(each.headers) for each in records]),
     }
-    parts: list[bytes | Callable[[Consumed], bytes]] = []
+    # The fixed texts of a record, with an empty place for a field between each two of them.
+    parts = [b""]
+    columns = []
     characters = iter(text)
     for character in characters:
         if character not in "%\\":
-            parts.append(encode_argument(character))
+            parts[-1] += encode_argument(character)
             continue
         following = next(characters, "")
         if character == "\\" and following in ESCAPES and following:
-            parts.append(ESCAPES[following].encode())
+            parts[-1] += ESCAPES[following].encode()
         elif character == "%" and following == "%":
-            parts.append(b"%")
+            parts[-1] += b"%"
         elif character == "%" and following in writers and following:
-            parts.append(writers[following])
+            columns.append((len(parts), writers[following]))
+            parts += (b"", b"")
         else:
             raise InvalidArgument(
                 f"unknown {character + following!r} in --format; "
                 "use %k %v %J %o %p %t %T %D %h %% \\n \\t \\r \\0 \\\\"
             )
-    return lambda record: b"".join(
-        part if isinstance(part, bytes) else part(record) for part in parts
-    )
+
+    def write(records: Sequence[Consumed]) -> bytes:
+        pieces = parts * len(records)
+        for place, column in columns:
+            pieces[place :: len(parts)] = column(records)
+        return b"".join(pieces)
+
+    return write
 
 
 def indented_json(value: bytes) -> bytes:

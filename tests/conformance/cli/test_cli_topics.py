@@ -163,7 +163,7 @@ def test_consume_reports_deleted_records(
     printer = Printer(compile_format("%o "), lambda: "", ConsumeOptions(behavior=COMMAND))
     reader = Reader(Session(cli.cluster.bootstrap_servers), [topic], events=printer)
     reader.assign({TopicPartition(topic, 0): 0}, {})
-    printer.print_all(reader.records(Selection()))
+    printer.print_all(reader.chunks(Selection()))
     reader.close()
     problem = (
         "the next record was deleted before it could be read; "
