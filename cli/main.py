@@ -9,10 +9,10 @@ from __future__ import annotations
 import gc
 import re
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from importlib import import_module
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Any, Final, TextIO
 
 import typer
@@ -248,10 +248,11 @@ class Program(Group):
         )
 
 
-def make_app(names: Iterable[str] = COMMANDS) -> typer.Typer:
+def make_app(names: Iterable[str] = COMMANDS, arguments: Sequence[str] = ()) -> typer.Typer:
     """Return the application with only these commands.
 
-    Importing all of them would double the time that a command takes to start.
+    Importing all of them would double the time that a command takes to start. If `arguments` name
+    a subcommand from the first module of a command, its other modules are left out, too.
     """
     app = typer.Typer(
         name="raftlog",
@@ -268,14 +269,22 @@ def make_app(names: Iterable[str] = COMMANDS) -> typer.Typer:
     )
     app.callback()(all_commands)
     for name in names:
-        module, *_ = [
-            import_module(f".commands.{module}", __package__) for module in COMMANDS[name]
-        ]
+        first, *others = COMMANDS[name]
+        module = import_module(f".commands.{first}", __package__)
+        if others and not _names_subcommand(arguments, name, module.app):
+            for other in others:
+                import_module(f".commands.{other}", __package__)
         if hasattr(module, "register"):
             module.register(app)
         else:
             app.add_typer(module.app, name=name, cls=Group)
     return app
+
+
+def _names_subcommand(arguments: Sequence[str], name: str, group: typer.Typer) -> bool:
+    """True if the word after the command's name is a subcommand that the group has already."""
+    following = next((second for first, second in pairwise(arguments) if first == name), "")
+    return any(each.name == following for each in group.registered_commands)
 
 
 def needed_commands(arguments: list[str]) -> Iterable[str]:
@@ -326,7 +335,7 @@ def run(arguments: list[str], *, on_loaded: Callable[[], None] = lambda: None) -
     """
     try:
         names = needed_commands(arguments)
-        app = make_app(names)
+        app = make_app(names, arguments)
         on_loaded()
         with _cleaning_up(names):
             status = app(args=arguments, prog_name="raftlog", standalone_mode=False)

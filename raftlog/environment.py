@@ -9,12 +9,15 @@ Methods of files whose names end in `_later` do their work off the event loop.
 
 from __future__ import annotations
 
-import asyncio
-import random
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
+
+# Clients import this module for `Buffer`, and asyncio would add a tenth to their start.
+if TYPE_CHECKING:
+    import asyncio
+    import random
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
@@ -127,10 +130,14 @@ class Clock(Protocol):
 
     def call_later(self, delay_ms: float, callback: Callable[[], object]) -> Timer:
         """Call `callback` when something expires, after `delay_ms` of `expiry_ms`."""
+        import asyncio
+
         return asyncio.get_running_loop().call_later(delay_ms / 1000, callback)
 
     async def sleep_ms(self, delay_ms: float) -> None:
         """Wait until the next regular check, for `delay_ms` of `expiry_ms`."""
+        import asyncio
+
         await asyncio.sleep(delay_ms / 1000)
 
 

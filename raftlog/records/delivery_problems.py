@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.admin.poller import ClusterPoller
 from raftlog.admin.queries.configs import BROKER, TOPIC, Resource, config_values, describe_configs
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
@@ -153,6 +152,8 @@ def why_silent(brokers: Brokers, topic: str) -> str | None:
 
     Raises ClientError.
     """
+    from raftlog.admin.poller import ClusterPoller
+
     with ClusterPoller(brokers.session) as poller:
         evidence = poller.poll_until_settled()
         if evidence.confirms_metadata:

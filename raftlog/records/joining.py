@@ -9,11 +9,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from raftlog.admin.group_results import Member
-from raftlog.admin.job_groups import OTHER_GROUP, refuse_job_group
-from raftlog.admin.queries.groups import SHARE, commits_of, describe_groups, is_ordered
 from raftlog.client.brokers import Brokers
 from raftlog.client.deadlines import until
 from raftlog.client.errors import ClientError, Refused
@@ -22,6 +19,10 @@ from raftlog.codes import Code
 from raftlog.system.clocks import monotonic_s
 from raftlog.text.display import counted
 from raftlog.text.spelling import Spelling, as_option
+
+# The modules for groups are imported late, so that a reader without a group starts sooner.
+if TYPE_CHECKING:
+    from raftlog.admin.group_results import Member
 
 COMMAND_CLIENT_ID: Final = "raftlog-consume"
 LOOKUP_S_MAX: Final = 5.0  # For the members of the group.
@@ -39,6 +40,9 @@ class Joining:
 
 def check_group(brokers: Brokers, joining: Joining, spell: Spelling) -> None:
     """Raise Refused if the group belongs to a job, or to an application that is running."""
+    from raftlog.admin.job_groups import OTHER_GROUP, refuse_job_group
+    from raftlog.admin.queries.groups import commits_of, is_ordered
+
     group = joining.group
     commits = {}
     members: tuple[Member, ...] = ()
@@ -66,6 +70,8 @@ def check_group(brokers: Brokers, joining: Joining, spell: Spelling) -> None:
 
 
 def _members_of(brokers: Brokers, joining: Joining) -> tuple[Member, ...]:
+    from raftlog.admin.queries.groups import SHARE, describe_groups
+
     group = joining.group
     with until(monotonic_s() + LOOKUP_S_MAX):
         found = describe_groups(brokers, [group], {group: SHARE} if joining.is_shared else {})

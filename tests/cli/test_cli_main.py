@@ -6,6 +6,8 @@ import json
 import re
 import shlex
 import socket
+import subprocess
+import sys
 from pathlib import Path
 from unittest import mock
 
@@ -547,6 +549,21 @@ def test_common_options_work_before_and_after_the_command(
 )
 def test_only_the_commands_of_the_line_are_loaded(line: str, names: list[str]) -> None:
     assert list(needed_commands(line.split())) == names
+
+
+@pytest.mark.parametrize(
+    ("line", "has_elections"),
+    [("topics list --help", False), ("topics --help list", True), ("consume --help", False)],
+)
+def test_everyday_commands_load_only_what_they_need(line: str, has_elections: bool) -> None:
+    program = (
+        "import sys, raftlog.protocol.messages, raftlog_cli.main as main; "
+        "main.run(sys.argv[1:]); print(*sys.modules)"
+    )
+    output = subprocess.check_output([sys.executable, "-c", program, *line.split()], text=True)
+    loaded = output.splitlines()[-1].split()
+    assert "asyncio" not in loaded
+    assert ("raftlog_cli.commands.topics.elections" in loaded) is has_elections
 
 
 def test_the_help_lists_each_command_under_one_task() -> None:

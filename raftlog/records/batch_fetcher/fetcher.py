@@ -388,7 +388,8 @@ class Fetcher:
         else:
             session.answered(answer.session_id)
             for topic in answer.responses:
-                name = topic.topic or self._leaders.names.get(topic.topic_id, "")
+                # New versions have no name, and its default would load each older schema.
+                name = self._leaders.names.get(topic.topic_id) or topic.topic
                 self._read(name, topic.partitions, wanted, self._advance)
             if len(wanted) == 1 and not answer.throttle_time:
                 (key,) = wanted

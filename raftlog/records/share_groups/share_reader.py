@@ -17,7 +17,6 @@ from collections.abc import Callable, Collection, Generator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.admin.configs import ConfigAdmin
 from raftlog.admin.connected import connect
 from raftlog.client.brokers import Brokers
 from raftlog.client.errors import ClientError, Refused, Unreachable
@@ -169,6 +168,8 @@ class ShareReader:
 
     def _choose_start(self, is_old: Callable[[Any], bool]) -> str:
         """Let the group read new topics from their start, and return a clause that says so."""
+        from raftlog.admin.configs import ConfigAdmin
+
         try:
             with Brokers(self._session) as brokers:
                 admin = connect(ConfigAdmin, brokers)
