@@ -48,7 +48,8 @@ if TYPE_CHECKING:
 Place: TypeAlias = tuple[str, int]
 Chunk: TypeAlias = list[Consumed]  # It is never empty.
 
-MESSAGES_PER_POLL_MAX: Final = 500
+# A record is two objects, and the garbage collector would scan each chunk that has more than 700.
+MESSAGES_PER_POLL_MAX: Final = 300
 # A chunk ends when this much has been unpacked for it, because its records may be large.
 CHUNK_BYTES_MAX: Final = 1 << 20
 POLL_S: Final = 0.2
