@@ -13,7 +13,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-VERSION: Final = "0.8.0"
+VERSION: Final = "0.9.0"
 COMMIT_FILE: Final = "commit.txt"
 SHOWN_DIGITS: Final = 10
 
