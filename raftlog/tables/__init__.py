@@ -46,6 +46,7 @@ writing.py         turns rows into records
 record_columns.py  the timestamp, headers and partition of a row
 targets.py         converts keys and values to JSON for a schema
 rows.py            converts Arrow values to JSON values
+json_texts.py      writes rows as JSON, a column at a time
 row_forms.py       other encodings to try for a row that does not fit its schema
 absent_fields.py   leaves out nulls that mean "no such field"
 protobuf_nulls.py  finds nulls that Protobuf can't store

@@ -6,7 +6,7 @@ InvalidArgument.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -25,18 +25,18 @@ FINER_UNITS_MIN: Final = 10**14
 
 
 class RecordParts(NamedTuple):
-    """What one row says about its record, besides the key and the value."""
+    """What each row says about its record, besides the key and the value."""
 
-    time_ms: int | None
-    headers: Headers
-    partition: int | None
-    is_tombstone: bool | None
-    raw_key: bytes | None
-    raw_value: bytes | None
+    times_ms: list[int | None]
+    headers: list[Headers]
+    partitions: list[int | None]
+    are_tombstones: list[bool | None]
+    raw_keys: list[bytes | None]
+    raw_values: list[bytes | None]
 
 
-def parts_of(batch: pa.RecordBatch, warn: Callable[[str], None]) -> Iterator[RecordParts]:
-    """Return the parts for each row. Columns that the table lacks are null."""
+def parts_of(batch: pa.RecordBatch, warn: Callable[[str], None]) -> RecordParts:
+    """Return the parts of the rows. Columns that the table lacks are null."""
 
     def column(name: str) -> pa.Array:
         if name not in batch.schema.names:
@@ -50,10 +50,12 @@ def parts_of(batch: pa.RecordBatch, warn: Callable[[str], None]) -> Iterator[Rec
         RAW_KEY: pa.binary(),
         RAW_VALUE: pa.binary(),
     }
-    others = [_cast(column(name), name, kind).to_pylist() for name, kind in simple.items()]
-    return map(
-        RecordParts, _times_ms(column(TIMESTAMP), warn), _all_headers(column(HEADERS)), *others
-    )
+    others = [_listed(_cast(column(name), name, kind)) for name, kind in simple.items()]
+    return RecordParts(_times_ms(column(TIMESTAMP), warn), _all_headers(column(HEADERS)), *others)
+
+
+def _listed(column: pa.Array) -> list[Any]:
+    return [None] * len(column) if column.null_count == len(column) else list(column.to_pylist())
 
 
 def _cast(column: pa.Array, name: str, kind: Type) -> pa.Array:
@@ -78,7 +80,7 @@ def _times_ms(column: pa.Array, warn: Callable[[str], None]) -> list[int | None]
     per_second = PER_SECOND[column.type.unit]
     return [
         None if number is None else number * 1000 // per_second
-        for number in column.view(pa.int64()).to_pylist()
+        for number in _listed(column.view(pa.int64()))
     ]
 
 

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
 from itertools import islice, repeat
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import Raw
+from numpy.typing import NDArray
 from pyarrow import types
 
 from raftlog.client.errors import InvalidArgument
-from raftlog.records.formats.avro_logical import Date, Timestamp
+from raftlog.records.formats.avro_logical import USUAL_US, Timestamp
 from raftlog.records.formats.values import name_of_float
 from raftlog.text import exact_json
 
@@ -33,11 +35,15 @@ from .formats.types import (
 from .intervals import length_ns
 
 MICROSECONDS: Final = Timestamp("local-timestamp-micros")
-DAY_MS: Final = 86_400_000
+DAY_S: Final = 86_400
+DAY_MS: Final = DAY_S * 1000
+TEXT_END: Final = 100  # This position is beyond the text of any time.
 # A derived schema has this type for durations, and for times of day in nanoseconds. With one unit
 # for all, its versions can't disagree.
 SECONDS: Final = pa.decimal128(28, 9)
 PLAIN_SCALES: Final = range(7)  # Arrow writes these decimals without an exponent, and faster.
+
+T = TypeVar("T")
 
 
 def json_rows(
@@ -47,16 +53,23 @@ def json_rows(
 
     The arguments are those of `json_values`. Raises InvalidArgument.
     """
+    columns = converted_columns(batch, wanted, json_values, is_avro=is_avro)
+    rows = zip(*columns, strict=True) if columns else [()] * len(batch)
+    return map(dict, map(zip, repeat(batch.schema.names), rows))
+
+
+def converted_columns(
+    batch: pa.RecordBatch, wanted: Type, convert: Callable[..., T], *, is_avro: bool
+) -> list[T]:
+    """Call `convert` like `json_values` for each column. Raises InvalidArgument."""
     fields = fields_of(wanted) if types.is_struct(wanted) else {}
-    names = batch.schema.names
     columns = []
-    for name, column in zip(names, batch.columns, strict=True):
+    for name, column in zip(batch.schema.names, batch.columns, strict=True):
         try:
-            columns.append(json_values(column, fields.get(name, UNKNOWN), is_avro=is_avro))
+            columns.append(convert(column, fields.get(name, UNKNOWN), is_avro=is_avro))
         except (ValueError, pa.ArrowException) as error:
             raise InvalidArgument(f"column {name}: {error}") from None
-    rows = zip(*columns, strict=True) if columns else [()] * len(batch)
-    return map(dict, map(zip, repeat(names), rows))
+    return columns
 
 
 def json_values(array: pa.Array, wanted: Type = UNKNOWN, *, is_avro: bool = False) -> list[Any]:
@@ -126,7 +139,11 @@ def _simple(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
     if kind == pa.float32() and wanted != pa.float64():
         return _each(array, lambda number: name_of_float(exact_json.shortest_single(number)))
     if types.is_floating(kind):
-        return _each(array.cast(pa.float64()), name_of_float)
+        numbers = array.cast(pa.float64())
+        values = list(numbers.to_pylist())
+        for row in pc.indices_nonzero(pc.invert(pc.is_finite(numbers))).to_pylist():
+            values[row] = name_of_float(values[row])
+        return values
     if types.is_decimal(kind) and kind.scale in PLAIN_SCALES:
         return _each(array.cast(pa.string()).view(pa.binary()), Raw)
     if types.is_decimal(kind):
@@ -147,10 +164,7 @@ def _as_base64(data: bytes) -> str:
 
 
 def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
-    """Return dates, times, durations and intervals as JSON values.
-
-    Arrow's own formatting needs a time zone database, which Windows lacks.
-    """
+    """Return dates, times, durations and intervals as JSON values."""
     kind = array.type
     if types.is_interval(kind) and types.is_duration(wanted):
         return _each(array, lambda span: f"{_seconds(length_ns(span))}s")
@@ -168,13 +182,10 @@ def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
     )
     infinite = {largest: "infinity", -largest: "-infinity"} if may_be_infinite else {}
     if types.is_date(kind):
-        return _each(
-            numbers,
-            lambda number: (
-                infinite.get(number)
-                or Date().shown(number if kind == pa.date32() else number // DAY_MS)
-            ),
-        )
+        counts = numbers.fill_null(0).to_numpy().astype(np.int64)
+        days = counts if kind == pa.date32() else counts // DAY_MS
+        dates = pc.binary_replace_slice(_iso_seconds(days * DAY_S), -len("T00:00:00"), TEXT_END, "")
+        return _with_exceptions(dates, numbers, infinite)
 
     unit_ns = 10**9 // PER_SECOND[kind.unit]
     if wanted == SECONDS and not types.is_timestamp(kind):
@@ -184,20 +195,47 @@ def _times(array: pa.Array, wanted: Type, *, is_avro: bool) -> list[Any]:
     # Check this here. The codec can't detect it in a number, or with JSON Schema.
     if needs_zone and not zone:
         raise ValueError("the schema needs times with a time zone, and these have none")
+    if types.is_duration(kind):
+        return _each(numbers, lambda number: f"{_seconds(number * unit_ns)}s")
+    if is_avro and types.is_timestamp(wanted) and wanted.unit == "ns":
+        return _each(numbers, lambda number: number * unit_ns)
 
-    def shown(number: int) -> str | int:
-        since_ns = number * unit_ns
-        if types.is_duration(kind):
-            return f"{_seconds(since_ns)}s"
-        seconds, fraction = divmod(since_ns, 10**9)
-        digits = next(count for count in (0, 3, 6, 9) if not fraction % 10 ** (9 - count))
-        fraction_text = f".{fraction:09}"[: digits + 1] if digits else ""
-        text = MICROSECONDS.shown(seconds * 10**6) + fraction_text + zone
-        if types.is_time(kind):  # Compute the hour here, because SQL allows 24:00:00.
-            text = f"{seconds // 3600:02}{text[text.index(':') :]}"
-        return since_ns if is_avro and types.is_timestamp(wanted) and wanted.unit == "ns" else text
+    counts = numbers.fill_null(0).to_numpy().astype(np.int64)
+    seconds, rest = np.divmod(counts, PER_SECOND[kind.unit])
+    texts = _iso_seconds(seconds)
+    if types.is_time(kind):  # Compute the hour here, because SQL allows 24:00:00.
+        hours = pc.utf8_lpad(pa.array(seconds // 3600).cast(pa.string()), 2, "0")
+        texts = pc.binary_join_element_wise(hours, pc.utf8_slice_codeunits(texts, -6), "")
+    texts = pc.binary_join_element_wise(texts, _fractions(rest * unit_ns), zone, "")
+    return _with_exceptions(texts, numbers, infinite)
 
-    return _each(numbers, lambda number: infinite.get(number) or shown(number))
+
+def _iso_seconds(seconds: NDArray[np.int64]) -> pa.Array:
+    """Return seconds since 1970 in ISO 8601, without a time zone.
+
+    For a time with a zone, Arrow would need a time zone database, which Windows lacks.
+    """
+    is_unusual = (seconds < USUAL_US[0] // 10**6) | (seconds > USUAL_US[-1] // 10**6)
+    usual = pa.array(np.where(is_unusual, 0, seconds), pa.timestamp("s")).cast(pa.string())
+    others = [MICROSECONDS.shown(each * 10**6) for each in seconds[is_unusual].tolist()]
+    texts = pc.binary_replace_slice(usual, 10, 11, "T")
+    return pc.replace_with_mask(texts, pa.array(is_unusual), pa.array(others, pa.string()))
+
+
+def _fractions(nanoseconds: NDArray[np.int64]) -> pa.Array:
+    """Return fractions of a second with their point and 3, 6 or 9 digits. Zero has no text."""
+    numbers = nanoseconds + 10**9  # The leading 1 keeps the zeros after it, and becomes the point.
+    for _ in range(3):
+        numbers = np.where(numbers % 1000, numbers, numbers // 1000)
+    texts = pc.binary_replace_slice(pa.array(numbers).cast(pa.string()), 0, 1, ".")
+    return pc.if_else(pa.array(nanoseconds == 0), "", texts)
+
+
+def _with_exceptions(texts: pa.Array, numbers: pa.Array, names: Mapping[int, str]) -> list[Any]:
+    """Return the texts of numbers, but None for a null, and the name of a number that has one."""
+    for number, name in names.items():
+        texts = pc.if_else(pc.equal(numbers, number), name, texts)
+    return list(pc.if_else(numbers.is_valid(), texts, None).to_pylist())
 
 
 def _seconds(nanoseconds: int) -> str:

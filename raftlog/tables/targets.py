@@ -18,6 +18,7 @@ from .columns import OF_RECORD, ORIGINAL_NAME, TOMBSTONE, WHOLE_VALUE
 from .decoding import kind_of, shape_of
 from .formats.types import BYTES, JSON, TEXTS, UNKNOWN, VALUE, Type, is_one_of
 from .frame_schema import check_fits, stored_batch, template_of
+from .json_texts import json_objects
 from .rows import json_rows, json_values
 
 # For each width of float: the number of bits up to which it stores integers exactly.
@@ -86,8 +87,8 @@ class Target:
             selected = stored_batch(selected, keeps_times=True)
         elif len(set(names)) == len(names):
             selected = selected.rename_columns(names)
-        rows = json_rows(selected, self.type, is_avro=self.is_avro)
-        return Texts(list(map(exact_json.dumps, rows)), pa.struct(selected.schema))
+        objects = json_objects(selected, self.type, is_avro=self.is_avro)
+        return Texts(objects, pa.struct(selected.schema))
 
     def keys(self, batch: pa.RecordBatch, columns: Sequence[str]) -> Texts:
         """Return the key of each row.

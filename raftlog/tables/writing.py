@@ -5,12 +5,13 @@ The columns that the reader adds give a record its key, time, headers and partit
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
-from itertools import chain, islice
+from itertools import chain, islice, repeat
+from operator import itemgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import pyarrow as pa
 from pyarrow import types
@@ -42,6 +43,8 @@ RAW_VALUE_WINS: Final = (
     f"rows with a {RAW_VALUE} are sent with these bytes, and changes to their fields are lost; "
     "set it to null in a row that you correct"
 )
+
+Contents: TypeAlias = Sequence[bytes | None]  # The key or the value of each row.
 
 
 @dataclass(frozen=True)
@@ -174,8 +177,8 @@ class Rows:
             for start in range(0, len(batch), ROWS_PER_STEP)
         )
         warn_once = cache(self.warn)
-        return (
-            record for batch in steps for record in self._records_of(batch, keys, values, warn_once)
+        return chain.from_iterable(
+            self._records_of(batch, keys, values, warn_once) for batch in steps
         )
 
     def keys_and_values(self) -> tuple[list[bytes | None], list[bytes | None]]:
@@ -204,32 +207,48 @@ class Rows:
         has_other_forms = any(
             each is not None and each.has_other_forms for each in (key_versions, versions)
         )
+        parts = self._parts_of(batch, warn)
+        if not set(batch.schema.names).issubset(OF_RECORD) and _has_any(parts.raw_values):
+            warn(RAW_VALUE_WINS)
         forms = {"key": keys, "value": values}
-        has_fields = not set(batch.schema.names).issubset(OF_RECORD)
-        for row, parts in enumerate(self._parts_of(batch, warn)):
-            if has_fields and parts.raw_value is not None:
-                warn(RAW_VALUE_WINS)
-            key = keys.texts.rows[row]
-            record = self._record_of(
-                key, values.texts.rows[row], parts, is_own_key=key == own_keys[row]
-            )
-            if has_other_forms:
-                record = record._replace(other_forms=partial(_other_forms, forms, row))
-            yield record
+        rows = range(len(batch))
+        sent_keys, lines, as_bytes = self._contents(keys.texts.rows, values.texts.rows, parts)
+        columns: dict[str, Sequence[object]] = {
+            "key": sent_keys,
+            "value": _without_tombstones(lines, parts.are_tombstones),
+            "headers": (
+                [[*own, *self.headers] for own in parts.headers] if self.headers else parts.headers
+            ),
+            "partition": self._partitions(keys.texts.rows, own_keys, parts),
+            "timestamp_ms": [time_ms or NOW for time_ms in parts.times_ms],
+            "line": [line or b"" for line in lines],
+            "as_bytes": as_bytes,
+        }
+        if has_other_forms:
+            columns["other_forms"] = [partial(_other_forms, forms, row) for row in rows]
+        fields = [
+            columns[name] if name in columns else repeat(Record._field_defaults[name])
+            for name in Record._fields
+        ]
+        # Unlike `Record` itself, this runs no Python code for each row.
+        records = map(tuple.__new__, repeat(Record), zip(*fields, strict=False))
+        if problem := min(self._problems(lines, parts), key=itemgetter(0), default=None):
+            return _until_problem(records, *problem)
+        return records
 
-    def _parts_of(
-        self, batch: pa.RecordBatch, warn: Callable[[str], None]
-    ) -> Iterable[RecordParts]:
-        all_parts = parts_of(batch, warn)
+    def _parts_of(self, batch: pa.RecordBatch, warn: Callable[[str], None]) -> RecordParts:
+        parts = parts_of(batch, warn)
         if self.time_column is None:
-            return all_parts
+            return parts
         try:
-            return [
-                parts
-                if parts.is_tombstone and text is None
-                else parts._replace(time_ms=event_time_ms(text or ""))
-                for parts, text in zip(all_parts, texts_of(batch[self.time_column]), strict=True)
-            ]
+            texts = texts_of(batch[self.time_column])
+            rows = zip(parts.times_ms, parts.are_tombstones, texts, strict=True)
+            return parts._replace(
+                times_ms=[
+                    time_ms if is_tombstone and text is None else event_time_ms(text or "")
+                    for time_ms, is_tombstone, text in rows
+                ]
+            )
         except ValueError as error:
             raise ClientError(f"column {self.time_column}: {error}") from None
 
@@ -248,50 +267,65 @@ class Rows:
             return [None] * len(batch)
         return RowForms(versions, lambda target: target.keys(batch, [KEY])).texts.rows
 
-    def _record_of(
-        self, key: bytes | None, value: bytes | None, parts: RecordParts, *, is_own_key: bool
-    ) -> Record:
-        if parts.time_ms is not None and parts.time_ms <= NOW:
-            raise ClientError(
-                f"column {TIMESTAMP}: librdkafka can't send the timestamp {parts.time_ms}"
-            )
-        headers = [*parts.headers, *self.headers]
-        if self.headers and any("\0" in name for name, _ in self.headers):
-            raise ClientError("librdkafka can't send a header with a zero byte in its name")
+    def _contents(
+        self, keys: Contents, values: Contents, parts: RecordParts
+    ) -> tuple[Contents, Contents, list[tuple[str, ...]]]:
+        """Return the keys and values, with the raw ones in their place, and which ones are raw."""
+        contents = {"key": list(keys), "value": list(values)}
+        raw = {"key": parts.raw_keys, "value": parts.raw_values}
+        if self.key_column is not None or not self._key_columns:
+            del raw["key"]
+        as_bytes: list[tuple[str, ...]] = [()] * len(keys)
+        for part, column in raw.items():
+            for row, content in enumerate(column if _has_any(column) else ()):
+                if content is not None:
+                    contents[part][row] = content
+                    as_bytes[row] += (part,)
+        return contents["key"], contents["value"], as_bytes
 
-        as_bytes: tuple[str, ...] = ()
-        if parts.raw_key is not None and self.key_column is None and self._key_columns:
-            key = parts.raw_key
-            as_bytes = ("key",)
-        if parts.raw_value is not None:
-            value = parts.raw_value
-            as_bytes = (*as_bytes, "value")
-        if value is None and parts.is_tombstone is False:
-            raise ClientError(
-                f"column {VALUE}: null would be sent as a tombstone, "
-                f"but {TOMBSTONE} is false in its row"
-            )
+    def _partitions(self, keys: Contents, own_keys: Contents, parts: RecordParts) -> list[int]:
+        """A row returns to the partition that it was read from only if its key is unchanged."""
+        if not self.has_partitions:
+            is_any = self.partition is None or self.partition < 0
+            return [ANY_PARTITION if is_any else self.partition or 0] * len(keys)
+        return [
+            ANY_PARTITION if partition is None or partition < 0 or key != own_key else partition
+            for key, own_key, partition in zip(keys, own_keys, parts.partitions, strict=True)
+        ]
 
-        # A row returns to the partition that it was read from only if its key is unchanged.
-        partition = self.partition
-        if partition is None and is_own_key:
-            partition = parts.partition
-        if partition is None or partition < 0:
-            partition = ANY_PARTITION
-        line = value or b""
-        return Record(
-            key,
-            None if parts.is_tombstone else value,
-            headers,
-            partition,
-            parts.time_ms or NOW,
-            line,
-            as_bytes=as_bytes,
+    def _problems(self, values: Contents, parts: RecordParts) -> Iterator[tuple[int, str]]:
+        """Yield the rows that can't be sent, each with the reason."""
+        for row, time_ms in enumerate(parts.times_ms if _has_any(parts.times_ms) else ()):
+            if time_ms is not None and time_ms <= NOW:
+                yield row, f"column {TIMESTAMP}: librdkafka can't send the timestamp {time_ms}"
+        if any("\0" in name for name, _ in self.headers):
+            yield 0, "librdkafka can't send a header with a zero byte in its name"
+        reason = (
+            f"column {VALUE}: null would be sent as a tombstone, "
+            f"but {TOMBSTONE} is false in its row"
         )
+        for row, value in enumerate(() if all(values) else values):
+            if value is None and parts.are_tombstones[row] is False:
+                yield row, reason
 
     def _check_types(self, *, has_extensions: bool) -> None:
         for field in self.stream.schema:
             _check_type(field, field.name, has_extensions=has_extensions)
+
+
+def _has_any(column: Sequence[object]) -> bool:
+    return column.count(None) < len(column)
+
+
+def _without_tombstones(values: Contents, are_tombstones: Sequence[bool | None]) -> Contents:
+    if not any(are_tombstones):
+        return values
+    return [None if is_gone else each for each, is_gone in zip(values, are_tombstones, strict=True)]
+
+
+def _until_problem(records: Iterator[Record], row: int, reason: str) -> Iterator[Record]:
+    yield from islice(records, row)
+    raise ClientError(reason)
 
 
 def _other_forms(
