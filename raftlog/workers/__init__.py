@@ -7,7 +7,8 @@ api.py          `work` and `awork`: checks the arguments, and waits for the clus
 caller.py       lets `awork` wait for its worker, and stop it
 stopping.py     passes SIGTERM and Ctrl-C on to the worker, and to the event `stop`
 group_setup.py  gives the group the settings and the dead-letter topic that it lacks
-worker.py       the loop: fetches as many jobs as there are free threads, and reports their results
+worker.py       the loop: fetches jobs for the free threads, and reports their results
+extra_jobs.py   decides how many more jobs to fetch while they are quick
 fetched_jobs.py turns the answer to a fetch into jobs
 locks.py        tracks the locks that the worker holds, and what to tell the brokers about them
 claims.py       keeps those locks through a restart of a broker, or a change of leader

@@ -8,7 +8,7 @@ import math
 import socket
 import traceback
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Container, Iterator
 from contextlib import ExitStack, closing, nullcontext, suppress
 from contextvars import Context
 from dataclasses import dataclass
@@ -105,11 +105,11 @@ class Handlers:
         self._decode = decode
         self._decoding_blocks = decoding_blocks
         self._group = group
-        self._threads = threads
+        self.threads = threads
         self._time_limit_s = time_limit_s
         self._too_slow = f"it ran for time_limit_s={time_limit_s:g}"
         self._grace_s = max(time_limit_s, GRACE_S_MIN) if grace_s is None else grace_s
-        self._waiting: deque[Job] = deque()  # Only a late answer brings more jobs than fit.
+        self._waiting: deque[Job] = deque()  # The jobs for which no thread is free.
         # The jobs that have succeeded after their grace period, and need no other run.
         self.succeeded_late: deque[Consumed | None] = deque(maxlen=HUNG_MAX)
         self._ended: deque[tuple[Job, BaseException | None]] = deque()
@@ -130,7 +130,7 @@ class Handlers:
 
     @property
     def free_count(self) -> int:
-        return max(0, self._threads - len(self.running) + len(self.overdue))
+        return max(0, self.threads - len(self.running) + len(self.overdue))
 
     @property
     def _busy_count(self) -> int:
@@ -156,10 +156,11 @@ class Handlers:
         self._waiting.append(job)
         self._start_waiting()
 
-    def take_unstarted(self) -> Iterator[Job]:
-        """Yield the jobs that still wait for a thread. They will not run."""
-        while self._waiting:
-            yield self._end(self._waiting.popleft())
+    def take_unstarted(self, among: Container[Job]) -> list[Job]:
+        """Return those of the jobs that still wait for a thread. They will not run."""
+        taken = [job for job in self._waiting if job in among]
+        self._waiting = deque(job for job in self._waiting if job not in among)
+        return list(map(self._end, taken))
 
     def take_ended(self) -> Iterator[tuple[Job, BaseException | None]]:
         """Yield the jobs that have ended or are past their grace period, each with its error."""
@@ -189,7 +190,7 @@ class Handlers:
     def check(self) -> None:
         """Raise ClientError if too many calls hang. Only the end of the process frees them."""
         hung_count = self._call_count - self._busy_count
-        if hung_count > self._threads + HUNG_MAX:
+        if hung_count > self.threads + HUNG_MAX:
             raise ClientError(
                 f"{hung_count} calls of the handler are over time_limit_s and have not returned; "
                 "give the handler's own requests a timeout"
@@ -201,7 +202,7 @@ class Handlers:
         return job
 
     def _start_waiting(self) -> None:
-        while self._waiting and self._busy_count < self._threads:
+        while self._waiting and self._busy_count < self.threads:
             job = self._waiting.popleft()
             job.deadline_s = monotonic_s() + self._time_limit_s
             self._call_count += 1
@@ -290,7 +291,7 @@ class Handlers:
 
     def _advance(self, job: Job) -> bool:
         deadline_s = monotonic_s() + self._time_limit_s
-        took_s = deadline_s - job.deadline_s
+        took_s = job.took_s = deadline_s - job.deadline_s
         if self.longest_s is None or took_s > self.longest_s:
             self.longest_s = took_s
         job.deadline_s = deadline_s

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Final
 
@@ -45,6 +45,7 @@ class Job:
     delayed_until_s: float = 0.0  # The job has ended, but its lock is renewed until then.
     deadline_s: float = math.inf  # When its call reaches the time limit.
     failure: Failure = NO_FAILURE
+    took_s: float = field(default=math.inf, init=False)  # The duration of its last success.
 
     def advance(self) -> bool:
         """After a success, move to the next record if there is one. A queue's job has only one."""

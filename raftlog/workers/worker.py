@@ -1,6 +1,7 @@
-"""The loop of a worker: fetches as many jobs as there are free threads, and reports their ends.
+"""The loop of a worker: fetches jobs for its free threads, and reports their ends.
 
 Acknowledgements travel with the next fetch, so one request serves a whole round of quick jobs.
+While jobs are quick, a round also has extra jobs, which wait for a thread.
 
 The worker fetches from all partitions, not only from those that the group assigns to it. Brokers
 allow that. Otherwise jobs would wait for a busy or dead worker while others are idle.
@@ -18,7 +19,7 @@ from raftlog.client.errors import ClientError, NotAuthorized
 from raftlog.client.session import Session
 from raftlog.client.wire import error_of
 from raftlog.codes import ApiKey
-from raftlog.ids import TopicId, TopicPartition
+from raftlog.ids import NO_LEADER_EPOCH, TopicId, TopicPartition
 from raftlog.lateness import DELAY_LOOK_S
 from raftlog.protocol.letter_headers import NO_FAILURE, Failure
 from raftlog.protocol.work_report import Remark
@@ -33,6 +34,7 @@ from raftlog.text.display import counted
 from . import logger
 from .claims import Claims
 from .delays import Retry
+from .extra_jobs import ROUND_S, WAIT_S_MAX, ExtraJobs
 from .fetched_jobs import FetchedJobs, QueueJob
 from .group_setup import Queue
 from .handlers import Handlers, Reject, failure_of
@@ -47,6 +49,7 @@ IDLE_WAIT_S: Final = 0.5  # The longest wait otherwise. On Apache Kafka, it dela
 VISIT_S: Final = 0.2  # With several leaders, each is asked at least this often.
 GATHER_S: Final = 0.005  # The next request waits this long for the jobs of the last fetch to end.
 ALONE_S_MAX: Final = 30.0  # A suspect job that has not crashed by then holds up no others.
+GIVE_BACK_S_MAX: Final = 1.0  # The longest that jobs wait until their neighbours are given back.
 FAILED_MAX: Final = 10_000  # The most failed attempts to remember.
 LOOKUP_PAUSE_MS: Final = 2000  # A job waits this long if its topic can't be looked up.
 
@@ -81,6 +84,14 @@ class Worker:
         self._fetched_jobs = FetchedJobs(queue.retry_topics, queue.due_topics)
         self._postponing = Postponing(session, queue, wake=self._sessions.wake)
         self._bulk_fetches = BulkFetches()
+        self._extra_jobs = ExtraJobs(threads=handlers.threads)
+        self._with_extras: set[Address] = set()  # The brokers whose open fetch asks for extra jobs.
+        # Apache Kafka counts an attempt for a job that is given back, so it gets no such fetch.
+        self._taking_back: set[Address] = set()
+        self._extras: set[Job] = set()  # They are given back unless they begin in time.
+        self._extras_until_s = 0.0
+        self._deferred: list[QueueJob] = []  # They begin when their neighbours are given back.
+        self._deferred_until_s = 0.0
         self._in_bulk: set[Address] = set()  # The brokers with an open bulk fetch.
         self._was_bulk = False  # True if the last fetch was one.
         self._waiting_ids: set[TopicId] = set()
@@ -148,8 +159,9 @@ class Worker:
         """Wait for the running jobs, and then up to the timeout for their acknowledgements."""
         self._is_finishing = True
         self._sessions.end_fetches(self._fetching)
-        for job in self._handlers.take_unstarted():
+        for job in (*self._handlers.take_unstarted(self._handlers.running), *self._deferred):
             job.kind = UNSTARTED
+        self._deferred = []
         while self._skipped:
             self._skipped.take_next().kind = UNSTARTED
         logger.info("stopping after %s", counted(len(self._handlers.running), "running job"))
@@ -174,6 +186,11 @@ class Worker:
             assert isinstance(job, QueueJob)
             self._decide(job, error)
             self._skipped.note_activity()
+            if error is None and job.deliveries == 1:
+                self._extra_jobs.succeeded(took_s=job.took_s)
+            self._give_back_extras()  # Otherwise the next one would begin after a stop.
+        self._give_back_extras()
+        self._start_deferred()
         for jobs, are_stored in self._postponing.take_outcomes():
             self._suspects.difference_update(jobs)
             if are_stored or self._is_stopping:
@@ -196,8 +213,27 @@ class Worker:
         if wait_s <= 0 or self._handlers.running.isdisjoint(self._newest):
             self._send({} if self._is_stopping else plan)
             wait_s = TICK_S
+        if self._extras:
+            wait_s = min(wait_s, max(0, self._extras_until_s - monotonic_s()))
         if (answer := self._sessions.receive(wait_s)) is not None:
             self._take_answer(answer)
+
+    def _give_back_extras(self) -> None:
+        """Leave the extra jobs to other workers if they have waited too long, or at a stop."""
+        if self._extras and (monotonic_s() >= self._extras_until_s or self._is_stopping):
+            for job in self._handlers.take_unstarted(self._extras):
+                job.kind = UNSTARTED
+                self._extra_jobs.reset()
+            self._extras = set()
+
+    def _start_deferred(self) -> None:
+        if not self._deferred or self._is_stopping:
+            return
+        is_giving_back = any(lock.job.kind == UNSTARTED for lock in self._locks.held.values())
+        if not is_giving_back or monotonic_s() >= self._deferred_until_s:
+            jobs, self._deferred = self._deferred, []
+            self._start_or_store(jobs)
+            self._gather_until_s = monotonic_s() + GATHER_S
 
     def _mark_hung_jobs(self) -> None:
         """Their renewals then tell the leader, which otherwise sees a queue that moves."""
@@ -303,6 +339,9 @@ class Worker:
                     places = frozenset({bulk_place})
                     count = self._bulk_fetches.counts.pop(bulk_place)
                     self._in_bulk.add(address)
+                elif self._extra_jobs.count and address in self._taking_back:
+                    count += self._extra_jobs.count
+                    self._with_extras.add(address)
                 if any(lock.sent is None for lock in self._locks.held.values()):
                     wait_s = min(wait_s, TICK_S)
                 self._fetching.add(address)
@@ -320,7 +359,7 @@ class Worker:
 
     def _next_bulk(self, plan: Plan, now_s: float) -> tuple[Address, SharePlace] | None:
         """Return a partition in which early jobs are likely, and its leader."""
-        if not self._waiting_ids or self._fetching or self._suspects:
+        if not self._waiting_ids or self._fetching or self._suspects or self._deferred:
             return None
         leaders = {
             place: address
@@ -339,7 +378,7 @@ class Worker:
     def _next_source(self, plan: Plan, now_s: float) -> tuple[Address | None, float]:
         """Return the broker to fetch from, and how long the fetch may wait there.
 
-        One fetch is open at a time, because two could bring more jobs than there are threads.
+        One fetch is open at a time, because two could bring more jobs than the worker wants.
         It goes to the first of these:
 
         1. The broker that was asked longest ago, if a visit is due.
@@ -349,7 +388,8 @@ class Worker:
         sessions = self._sessions
         slow = set(filter(sessions.is_slow, sessions.asking))
         leaders = [each for each in plan if each is not None and each not in slow]
-        if not leaders or not self._handlers.free_count or self._suspects or self._fetching - slow:
+        has_room = self._handlers.free_count and not self._suspects and not self._deferred
+        if not leaders or not has_room or self._fetching - slow:
             return None, 0
         if self._skipped and (unasked := self._unasked(leaders)):
             return unasked[0], 0
@@ -388,7 +428,7 @@ class Worker:
         self._with_jobs.discard(address)
         self._fetched_s[address] = now_s
         self._newest = []
-        fetched = []
+        admitted: dict[SharePlace, list[QueueJob]] = {}
         is_bulk = address in self._in_bulk
         self._in_bulk.discard(address)
         for place, item in answer.items.items():
@@ -400,22 +440,52 @@ class Worker:
                 self._skipped.note_activity()
                 self._with_jobs.add(address)
                 self._preferred = address
-                jobs = []
+                jobs = admitted[place] = []
                 for offset, job in self._fetched_jobs.of(self._sessions.key(place), item):
                     lock = Lock(job, address, now_s, item.log_epoch, job.deliveries)
                     is_new = self._locks.add(place, offset, lock)
                     if is_new and job.kind == RENEWED and self._admit(job, place, offset, lock):
                         jobs.append(job)
-                fetched += jobs
-                early_count = self._start_or_store(jobs, is_bulk=is_bulk)
-                self._bulk_fetches.fetched(place, early_count=early_count)
+                if item.log_epoch == NO_LEADER_EPOCH or self._queue.is_skipping:
+                    self._taking_back.discard(address)
+                else:
+                    self._taking_back.add(address)
+        fetched = [job for jobs in admitted.values() for job in jobs]
+        if address in self._with_extras and not self._keep_extras(fetched):
+            admitted = {}
+        self._with_extras.discard(address)
+        for place, jobs in admitted.items():
+            early_count = self._start_or_store(jobs, is_bulk=is_bulk)
+            self._bulk_fetches.fetched(place, early_count=early_count)
         if not is_bulk:
             self._bulk_fetches.put_off_probes(now_s=now_s)
         # An early job counts too: it must be stored before a neighbour can kill the worker.
         if suspects := {job for job in fetched if job.kind == RENEWED and self._is_suspect(job)}:
             self._suspects |= suspects
             self._alone_until_s = now_s + ALONE_S_MAX
-        self._gather_until_s = monotonic_s() + GATHER_S
+        self._gather_until_s = monotonic_s() + GATHER_S + (ROUND_S if self._extras else 0)
+
+    def _keep_extras(self, jobs: Sequence[QueueJob]) -> bool:
+        """Return True if all jobs of a fetch for extra jobs may stay. Otherwise take care of them.
+
+        A job that has used an attempt may have killed a worker, or waited beside one that has. So
+        if there is one, the worker keeps only a job for each free thread. It gives back the others
+        before any job begins, so that they lose no attempt to another crash.
+        """
+        free_count = self._handlers.free_count
+        if len(jobs) <= free_count:
+            return True
+        if all(job.deliveries == 1 for job in jobs):
+            self._extras = {*jobs, *(self._extras & self._handlers.running)}
+            self._extras_until_s = monotonic_s() + WAIT_S_MAX
+            return True
+        by_turn = sorted(jobs, key=lambda job: job.deliveries == 1)
+        self._deferred += by_turn[:free_count]
+        self._deferred_until_s = monotonic_s() + GIVE_BACK_S_MAX
+        for job in by_turn[free_count:]:
+            job.kind = UNSTARTED
+        self._extra_jobs.reset()
+        return False
 
     def _admit(self, job: QueueJob, place: SharePlace, offset: int, lock: Lock) -> bool:
         """Return True if a fetched job is to be run or stored now. Otherwise take care of it."""

@@ -31,6 +31,9 @@ class Conversion:
     def all_outgoing(self, items: Iterable[object]) -> Iterator[record_types.Record]:
         """Convert the items of a call that may block."""
         for item in items:
+            if type(item) is record_types.Record and not item.is_copy:  # A row of a table.
+                yield item
+                continue
             if source := self._unknown_source(item):
                 run_blocking(self._learn_source(source))
             record = self.outgoing(item)
