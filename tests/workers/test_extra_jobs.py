@@ -17,6 +17,7 @@ import raftlog
 from raftlog import Admin
 from raftlog.codes import ApiKey
 from raftlog.testing import Cluster
+from raftlog.workers import extra_jobs, worker
 from raftlog.workers.extra_jobs import EXTRA_MAX, QUICK_COUNT_MIN, ROUND_S, ExtraJobs
 from tests.waiting import WAIT_S, eventually
 from tests.workers.workers import QUICK_RETRIES, working
@@ -58,7 +59,7 @@ def name(cluster: Cluster) -> str:
 @pytest.fixture
 def all_quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let all jobs count as quick, also on a busy machine."""
-    monkeypatch.setattr("raftlog.workers.extra_jobs.ROUND_S", 1000 * WAIT_S)
+    monkeypatch.setattr(extra_jobs, "ROUND_S", 1000 * WAIT_S)
 
 
 def test_the_count_follows_the_duration_of_the_jobs() -> None:
@@ -81,7 +82,7 @@ def test_the_count_follows_the_duration_of_the_jobs() -> None:
 def test_quick_jobs_share_fetches_and_keep_their_order(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch, is_async: bool
 ) -> None:
-    monkeypatch.setattr("raftlog.workers.worker.WAIT_S_MAX", WAIT_S)
+    monkeypatch.setattr(worker, "WAIT_S_MAX", WAIT_S)
     runs = []
 
     def handle(job: Any) -> None:
