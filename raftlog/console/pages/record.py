@@ -261,8 +261,9 @@ def send(session: Session, topic: str, record: Record) -> tuple[int, int]:
     Returns its partition and offset. Raises ClientError.
     """
     for name, _ in record.headers:
-        # librdkafka cuts a name at a null character, and takes only UTF-8.
-        if "\0" in name or name.encode(errors="replace").decode() != name:
+        # librdkafka cuts a name at a null character, and takes only UTF-8. A name that is not
+        # UTF-8 is read with replacement characters.
+        if "\0" in name or "\ufffd" in name or name.encode(errors="replace").decode() != name:
             raise InvalidArgument(
                 f"the header {name!r} can't be sent unchanged, because its name has a null "
                 "character or is not UTF-8; rename or remove it in the form"

@@ -94,10 +94,13 @@ class Query(NamedTuple):
         return self.before is not None or (self.after is None and self.start == NEWEST)
 
     @property
+    def has_end(self) -> bool:
+        return self.times_ms is not None and self.times_ms.stop < TIMESTAMP_MS_MAX
+
+    @property
     def is_search(self) -> bool:
         """True if many records may have to be read to find a few."""
-        has_end = self.times_ms is not None and self.times_ms.stop < TIMESTAMP_MS_MAX
-        return has_end or self.is_wanted is not None
+        return self.has_end or self.is_wanted is not None
 
 
 def parse_query(request: Request, topic: str = "") -> Query:
@@ -240,6 +243,8 @@ async def records(request: Request) -> Response:
         topic_id=await cluster.ask(topic_id_of, query.topic),
         query=query,
         given=request.query_params,
+        # Live would pass over the records that a moving end, such as `-1m`, selects only later.
+        can_be_live=query.is_newest_first and query.before is None and not query.has_end,
         partitions=partitions,
         found=found,
         damage=notes_on(skipped),

@@ -22,7 +22,6 @@ from raftlog.client.pairs import parse_pairs
 from raftlog.codes import Code
 from raftlog.ids import TopicPartition
 from raftlog.text.display import counted
-from raftlog.text.shell import shell_command
 
 from ..page import check_confirmed, cluster_of, done, form_of, if_possible, path_part, render
 from ..shown import Outdated, check_unchanged, fingerprint, topic_ids
@@ -139,13 +138,15 @@ def ends_then_and_now(
 
 
 def delete_topic(brokers: Brokers, topic: str, fields: Mapping[str, str]) -> str:
-    """Delete a topic that has no new records. Returns what was done. Raises ClientError."""
+    """Delete a topic, unless it has new records that the form does not include.
+
+    Returns what was done. Raises ClientError.
+    """
     shown_ends, ends = ends_then_and_now(brokers, topic, fields)
-    if shown_ends != ends:
-        command = shell_command("raftlog", "topics", "delete", names=[topic])
+    if shown_ends != ends and "with_later" not in fields:
         raise Outdated(
             f"the records or partitions of {topic} have changed",
-            f"Stop its producers and try again, or run `{command}`",
+            'Stop its producers and try again, or tick "also the records written since"',
         )
     notices = [f"{topic} was deleted"]
     delete_topics(brokers, topic, warn=notices.append)

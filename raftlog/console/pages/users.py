@@ -9,6 +9,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from raftlog.admin.connected import connect
+from raftlog.admin.grants import grants_of
 from raftlog.admin.quotas import Quota, QuotaAdmin
 from raftlog.admin.users import MECHANISMS, User, UserAdmin
 from raftlog.client.brokers import Brokers
@@ -18,7 +19,18 @@ from raftlog.text.shell import shell_command, with_options
 from ..access import Hidden, acls_for, policy_of, seen
 from ..accounts import Accounts
 from ..lists import Column, listed
-from ..page import changed, check_confirmed, cluster_of, done, form_of, name_of, path_part, render
+from ..page import (
+    changed,
+    check_confirmed,
+    cluster_of,
+    done,
+    form_of,
+    if_possible,
+    name_of,
+    path_part,
+    render,
+)
+from ..shown import check_unchanged, fingerprint
 
 LIST_PATH: Final = "/access"
 TAB: Final = ("Access", LIST_PATH)
@@ -41,6 +53,11 @@ def quotas_for(brokers: Brokers, name: str) -> list[Quota]:
     """Return the quotas that may apply to a user: its own, the default, and those of clients."""
     quotas = connect(QuotaAdmin, brokers).list_quotas()
     return [each for each in quotas if each.ip is None and each.user in (name, "*", None)]
+
+
+def state_of(brokers: Brokers, name: str) -> str:
+    """Return the fingerprint of the rights that end with a user. Raises ClientError."""
+    return fingerprint(sorted(map(repr, grants_of(brokers, name))))
 
 
 def own_login(accounts: Accounts, name: str) -> Hidden | None:
@@ -114,6 +131,7 @@ async def user(request: Request) -> Response:
         acls=acls,
         quotas=quotas,
         chosen_user=name,
+        shown=await if_possible(cluster_of(request).known(("grants", name), state_of, name)),
         policy=await policy_of(request),
         own_login=own_login(request.app.state.accounts, name),
     )
@@ -133,6 +151,10 @@ async def change(request: Request) -> Response:
         admin = connect(UserAdmin, brokers)
         if is_deletion:
             check_confirmed(fields, name)
+            if shown := fields.get("shown"):  # A page that could not read the rights has none.
+                check_unchanged(
+                    shown, state_of(brokers, name), f"the rights of {name} have changed"
+                )
             admin.delete_user(name)
             return
         # Change all mechanisms, so that the old password works with none of them.

@@ -1,5 +1,5 @@
 // The list of records: opens a record in its place, and adds new ones while it is live.
-import { parsed, repeat, request, showFresh, showLate, showStale } from "./stale.js";
+import { dismiss, parsed, repeat, request, showFresh, showLate, showStale } from "./stale.js";
 
 const SOURCE = "live";
 const LIVE_MS = 1000;
@@ -79,6 +79,7 @@ function continueBelowLastRow() {
 
 function setLive(isOn) {
   isLive = isOn;
+  dismiss(SOURCE);
   button.setAttribute("aria-pressed", String(isLive));
   const address = new URL(location.href);
   if (isLive) address.searchParams.set("live", "1");

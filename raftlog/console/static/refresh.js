@@ -1,15 +1,17 @@
 // Brings parts of a page up to date: elements with an id and data-refresh="SECONDS". Their text comes from the same address, or from
 // that in data-source. A list is searched while the user types.
-import { ownAddress, parsed, repeat, report, request, showLate } from "./stale.js";
+import { ownAddress, parsed, repeat, report, request, showFresh, showLate, showStale } from "./stale.js";
 
 export { showFresh, showStale } from "./stale.js";
 
 const PAGE = "page"; // The source of the elements without data-source. Its address changes with a search.
 const LATE_MS = 5000; // The console waits much longer for a cluster that hangs.
 const TYPING_MS = 150;
+const HELD = "This page has changed. It waits until you click outside of the field or the selected text.";
 
 const requests = new Map(); // The number of the latest request to each source.
 const shown = new Set([PAGE, location.pathname]); // The sources whose text is on the page.
+const completeMs = new Map(); // When all elements of each source were last up to date.
 
 function sourceOf(element) {
   return element.dataset.source ?? PAGE;
@@ -29,17 +31,28 @@ async function refresh(source) {
   const answer = await request(source === PAGE ? ownAddress() : source);
   clearTimeout(late);
   if (!isLatest() || (isOutagePage && answer.status === 503)) return;
+  if (!answer.reason) return update(source, parsed(answer.text));
   report(answer, source, { isShown: shown.has(source) });
-  if (!answer.reason) update(source, parsed(answer.text));
-  else if (!shown.has(source)) elementsOf(source).forEach((element) => (element.textContent = answer.reason));
+  if (!shown.has(source)) elementsOf(source).forEach((element) => (element.textContent = answer.reason));
 }
 
 function update(source, page) {
   shown.add(source);
+  let isHeld = false;
   for (const element of elementsOf(source)) {
     if ("reload" in element.dataset) location.replace(ownAddress());
     const found = page.getElementById(element.id);
-    if (found && !isInUse(element)) replace(element, found);
+    if (!found) continue;
+    if (isInUse(element)) isHeld ||= element.textContent !== found.textContent;
+    else replace(element, found);
+    // A preview follows the cluster only until it can be confirmed.
+    if (source === PAGE && !("refresh" in found.dataset) && !isInUse(element)) delete element.dataset.refresh;
+  }
+  if (!isHeld) {
+    completeMs.set(source, performance.now());
+    showFresh(source);
+  } else if (performance.now() - (completeMs.get(source) ?? 0) >= LATE_MS) {
+    showStale(HELD, source);
   }
 }
 

@@ -32,6 +32,12 @@ export function showFresh(source = "") {
   draw();
 }
 
+// For a source that the user has switched off. Its last success stays, because nothing was updated.
+export function dismiss(source) {
+  reasons.delete(source);
+  draw();
+}
+
 function draw() {
   document.body.classList.toggle("stale", reasons.size > 0);
   if (!reasons.size) return banner.remove();

@@ -69,10 +69,12 @@ def test_a_user_from_its_creation_to_its_end(browser: TestClient, cli: CommandLi
         "nothing was deleted"
         in browser.post("/access/users/alice", data={"action": "delete", "name": "bob"}).text
     )
-    assert (
-        "user alice is deleted"
-        in browser.post("/access/users/alice", data={"action": "delete", "name": "alice"}).text
-    )
+    deletion = {"action": "delete", "name": "alice"}
+    cli("acls", "allow", "alice", "write", "--topic", "payments")
+    page = browser.post("/access/users/alice", data=hidden_in(page, "Delete the") | deletion).text
+    assert "the rights of alice have changed" in message_in(page)
+    page = browser.post("/access/users/alice", data=hidden_in(page, "Delete the") | deletion).text
+    assert "user alice is deleted" in page
     assert cli.json("users", "list") == []
 
 

@@ -27,6 +27,9 @@ class Checks:
             confirm()
             expect(page.get_by_role("alert")).to_contain_text("nothing was changed")
             expect(page.locator("main")).to_contain_text("deletes up to 2 records")
+            expect(page.locator("#delete-topic").get_by_label("To confirm")).to_be_empty()
+            admin.produce(topic, ["the topic stays busy"])
+            page.get_by_label("also the records written since").check()
             confirm()
             expect(page.locator("p[role=status]")).to_have_text(f"{topic} was deleted")
 
