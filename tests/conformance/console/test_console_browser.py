@@ -191,7 +191,7 @@ def test_transactions_fit_a_phone(cluster: Cluster, page: Page) -> None:
 
     page.set_viewport_size({"width": 360, "height": 740})
     page.goto("/access/transactions")
-    expect(page.get_by_role("button", name="Abort")).to_be_in_viewport(ratio=1)
+    expect(page.get_by_role("link", name="Abort")).to_be_in_viewport(ratio=1)
     too_wide = page.evaluate(
         "[...document.querySelectorAll('html, .scroll')]"
         ".filter(box => box.scrollWidth > box.clientWidth).map(box => box.tagName)"

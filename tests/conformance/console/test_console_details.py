@@ -84,7 +84,7 @@ def test_fields_are_columns_that_can_be_chosen(
     assert "<script>" not in page
     assert "<b>" not in page
 
-    page = browser.get(f"/topics/{topic}?column=customer&column=total&offset=2").text
+    page = browser.get(f"/topics/{topic}?column=customer&column=total&after=0.2").text
     assert cells_in(page) == ['{"id": 7}', DIGITS]
     (older,) = re.findall(r'href="([^"]*)">Older', page)
     assert columns_in(browser.get(f"/topics/{topic}{html.unescape(older)}").text) == [
