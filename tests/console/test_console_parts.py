@@ -292,7 +292,7 @@ def test_the_key_for_the_browser_works_once(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_a_user_who_signs_in_keeps_the_name_of_the_profile(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.console.accounts.connect", lambda _brokers: None)
+    monkeypatch.setattr("raftlog.console.accounts._log_in", lambda _session: None)
     accounts = Accounts(
         CommandSession("127.0.0.1:26499", profile="production"), Workers(), key="key"
     )

@@ -162,7 +162,7 @@ def test_a_form_whose_original_is_gone(browser: TestClient, topic: str) -> None:
     assert sent.url.path == f"/topics/{topic}/records/0/0"
 
 
-@pytest.mark.parametrize("name", ["a\0b", '"a\\u0000b"', '"\\udcff"'], ids=ascii)
+@pytest.mark.parametrize("name", ["a\0b", '"a\\u0000b"', '"\\udcff"', "a\ufffd"], ids=ascii)
 def test_a_header_that_would_change_is_refused(browser: TestClient, topic: str, name: str) -> None:
     refused = browser.post(f"/topics/{topic}/send", data={"headers": f"{name}: c"})
     assert refused.status_code == 400

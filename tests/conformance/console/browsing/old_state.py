@@ -59,6 +59,31 @@ class Checks:
             poll(page)
         expect(page.locator("#stale")).to_contain_text(topic)
 
+    def test_a_change_that_waits_for_a_selection_is_announced(
+        self, cluster: Cluster, page: Page
+    ) -> None:
+        topic = unique("selected")
+        page.goto("/topics")
+        page.evaluate("getSelection().selectAllChildren(document.getElementById('topics'))")
+        cluster.create_topic(topic)
+        expect(page.locator("#stale")).to_contain_text("This page has changed")
+        page.evaluate("getSelection().removeAllRanges()")
+        poll(page)
+        expect(page.locator("#stale")).to_have_count(0)
+        expect(page.locator("#topics")).to_contain_text(topic)
+
+    def test_the_warning_of_live_ends_with_live(self, cluster: Cluster, page: Page) -> None:
+        topic = unique("paused")
+        cluster.create_topic(topic)
+        page.route("**/newer?*", lambda route: route.abort())
+        page.goto(f"/topics/{topic}?live=1")
+        expect(page.locator("#stale")).to_contain_text("The console does not answer")
+        page.locator("#live").click()
+        expect(page.locator("#stale")).to_have_count(0)
+
+        page.goto(f"/topics/{topic}?until=-1m")
+        expect(page.locator("#live")).to_have_count(0)
+
     def test_a_page_follows_changes_until_its_session_ends(
         self, cluster: Cluster, browser: Browser
     ) -> None:
