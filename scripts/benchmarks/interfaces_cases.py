@@ -95,8 +95,10 @@ def console(address: str, moved: Callable[[Path], int]) -> Side:
 
 
 KCAT_PRODUCE: Final = "kcat -b {servers} -P -X enable.idempotence=true -t {target}"
+# With a full queue, kcat would pause for a second. Its librdkafka may be too old to shorten that.
 KCAT_CONSUME: Final = (
-    "kcat -b {servers} -C -e -q -X fetch.queue.backoff.ms=10 -X fetch.wait.max.ms=10 -t {source}"
+    "kcat -b {servers} -C -e -q -t {source} -X fetch.wait.max.ms=10 "
+    "-X queued.min.messages=10000000 -X queued.max.messages.kbytes=2000000"
 )
 QUERY: Final = "select {key}, count(*) as records, sum({number}) as total from {source} group by 1"
 
