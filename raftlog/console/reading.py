@@ -134,12 +134,14 @@ def read_page(
     is_committed: bool = False,
     on_skipped: Callable[[Skipped], object] | None = None,
     seconds: float,
+    may_exceed: bool = False,
 ) -> Found:
     """Read the first `count` wanted records within `bounds` whose timestamps are in `times_ms`.
 
     After `seconds`, it returns what it has found. `decode` converts a record before the filter sees
     it. `shorten` converts it before it is kept, because large records would fill the memory. With
-    `on_skipped`, damaged records are reported to it and skipped. Raises ClientError.
+    `on_skipped`, damaged records are reported to it and skipped. With `may_exceed`, the page also
+    gets the following records that were read anyway. Raises ClientError.
     """
     deadline_s = time.monotonic() + seconds
     step = max(STEP_MIN, 2 * count // max(len(bounds), 1)) if is_wanted is None else STEP_OF_SEARCH
@@ -156,8 +158,10 @@ def read_page(
     ).prepare
 
     with Brokers(session) as brokers:
-        while len(records) < count and page_bytes < PAGE_BYTES_MAX:
+        while (len(records) < count or may_exceed) and page_bytes < PAGE_BYTES_MAX:
             waiting = {key: lane for key, lane in lanes.items() if lane.is_waiting}
+            if waiting and len(records) >= count:
+                break
             started_s = time.monotonic()
             # If all steps so far were too large, continue past the deadline to make progress.
             must_retry = step_max < STEP_MAX and not searched

@@ -312,6 +312,7 @@ async def read(
     *,
     count: int,
     seconds: float,
+    may_exceed: bool = False,
     rows: Rows | None = None,
     on_skipped: Callable[[Skipped], object] | None = None,
 ) -> Found:
@@ -328,6 +329,7 @@ async def read(
         is_committed=query.is_committed,
         on_skipped=on_skipped,
         seconds=seconds,
+        may_exceed=may_exceed,
     )
 
 
@@ -405,6 +407,7 @@ async def pages_of(
             bounds,
             count=size if count is None else min(size, count),
             seconds=SEARCH_S,
+            may_exceed=count is None,  # Otherwise, the next page reads half of them again.
         )
         yield found
         if found.is_complete:
