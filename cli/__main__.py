@@ -38,7 +38,7 @@ def main() -> None:
     from .main import needed_commands
 
     if list(needed_commands(sys.argv[1:]))[:1] == ["start"]:
-        from raftlog import compiled
+        from raftlog.base import compiled
 
         compiled.use()
     run()

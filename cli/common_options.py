@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 import typer
 from typer.core import TyperOption
 
-from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
-from raftlog.client.session import BOOTSTRAP_DEFAULT, TIMEOUT_S_DEFAULT
+from raftlog.clients.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
+from raftlog.clients.client.session import BOOTSTRAP_DEFAULT, TIMEOUT_S_DEFAULT
 
 from .numbers import SECONDS, accept_plain_numbers
 from .paths import accept_home, refuse_option_as_path
@@ -143,7 +143,7 @@ def _store_value(context: Any, option: Any, value: Any) -> None:
     if value in (None, False) or name == "traceback":  # `main` reads --traceback itself.
         return
     if name == "version":
-        from raftlog.version import RELEASE
+        from raftlog.base.version import RELEASE
 
         print_text(RELEASE)
         raise typer.Exit

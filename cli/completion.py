@@ -15,7 +15,7 @@ import typer
 from .common_options import given_to
 
 if TYPE_CHECKING:
-    from raftlog.client.brokers import Brokers
+    from raftlog.clients.client.brokers import Brokers
 
 TIMEOUT_S: Final = 1.0  # The user has pressed Tab and is waiting.
 OFFERED_MAX: Final = 1000
@@ -32,7 +32,7 @@ def names_from_cluster(
 
     def ask() -> None:
         with contextlib.suppress(Exception):
-            from raftlog.client.brokers import Brokers
+            from raftlog.clients.client.brokers import Brokers
 
             with Brokers(_session(context)) as brokers:
                 matches = sorted(name for name in names(brokers) if name.startswith(incomplete))
@@ -59,7 +59,7 @@ def complete_topic(context: typer.Context, incomplete: str) -> list[str]:
 
 
 def complete_group(context: typer.Context, incomplete: str) -> list[str]:
-    from raftlog.admin.queries.groups import list_groups
+    from raftlog.clients.admin.queries.groups import list_groups
 
     return names_from_cluster(
         context, incomplete, lambda brokers: (listed.name for listed in list_groups(brokers))
@@ -67,7 +67,7 @@ def complete_group(context: typer.Context, incomplete: str) -> list[str]:
 
 
 def complete_transaction(context: typer.Context, incomplete: str) -> list[str]:
-    from raftlog.admin.queries.transactions import list_transactions
+    from raftlog.clients.admin.queries.transactions import list_transactions
 
     return names_from_cluster(
         context,
@@ -81,14 +81,14 @@ def complete_broker(context: typer.Context, incomplete: str) -> list[str]:
 
 
 def complete_resource_kind(incomplete: str) -> list[str]:
-    from raftlog.admin.queries.configs import RESOURCE_TYPES
+    from raftlog.clients.admin.queries.configs import RESOURCE_TYPES
 
     return [kind for kind in RESOURCE_TYPES if kind.startswith(incomplete)]
 
 
 def complete_resource_name(context: typer.Context, incomplete: str) -> list[str]:
     """Return the names of resources of the type that was typed before."""
-    from raftlog.admin.queries.configs import (
+    from raftlog.clients.admin.queries.configs import (
         ALL_BROKERS,
         BROKER,
         RESOURCE_TYPES,

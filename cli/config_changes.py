@@ -9,11 +9,11 @@ import contextlib
 from collections.abc import Sequence
 from typing import Final
 
-from raftlog.admin.config_losses import archived_losses, record_losses
-from raftlog.admin.configs import ConfigAdmin
-from raftlog.admin.connected import connect
-from raftlog.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
-from raftlog.admin.queries.configs import (
+from raftlog.clients.admin.config_losses import archived_losses, record_losses
+from raftlog.clients.admin.configs import ConfigAdmin
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
+from raftlog.clients.admin.queries.configs import (
     APPEND,
     DELETE,
     SET,
@@ -23,9 +23,9 @@ from raftlog.admin.queries.configs import (
     Resource,
     visible_configs,
 )
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.records.captured.erasure import NO_RETENTION, alter_command
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.records.captured.erasure import NO_RETENTION, alter_command
 
 from .command import CommandSession
 from .outcomes import Outcome, report

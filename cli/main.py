@@ -18,11 +18,11 @@ from typing import Any, Final, TextIO
 import typer
 from typer.core import TyperGroup
 
-from raftlog.client.errors import ClientError, reason_of
-from raftlog.system.pipes import discard, outlive_readers
-from raftlog.system.terminal import prepare_output
-from raftlog.text.names import nearest
-from raftlog.text.passwords import without_passwords
+from raftlog.base.system.pipes import discard, outlive_readers
+from raftlog.base.system.terminal import prepare_output
+from raftlog.base.text.names import nearest
+from raftlog.base.text.passwords import without_passwords
+from raftlog.clients.client.errors import ClientError, reason_of
 
 from .common_options import add_common_options
 from .exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE, exit_status
@@ -372,7 +372,7 @@ def _cleaning_up(names: Iterable[str]) -> AbstractContextManager[None]:
     """
     if list(names) == ["start"]:
         return nullcontext()
-    from raftlog.registry.embedded import stopping_registries
+    from raftlog.clients.registry.embedded import stopping_registries
 
     return stopping_registries()
 
@@ -404,7 +404,7 @@ def _report(error: Exception, arguments: Iterable[str]) -> int:
         return EXIT_USAGE
     if type(error).__name__ == "Abort":
         return EXIT_INTERRUPTED
-    from raftlog.errors import RaftlogError
+    from raftlog.base.errors import RaftlogError
 
     if isinstance(error, OSError):
         print_error(f"{error.filename}: {reason_of(error)}" if error.filename else reason_of(error))

@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from raftlog.client.errors import ClientError, Interrupted
-from raftlog.client.progress import OnProgress, Progress
-from raftlog.ids import TopicPartition
-from raftlog.text.display import counted, size_text
+from raftlog.base.ids import TopicPartition
+from raftlog.base.text.display import counted, size_text
+from raftlog.clients.client.errors import ClientError, Interrupted
+from raftlog.clients.client.progress import OnProgress, Progress
 
 from .command import CommandSession
 from .outcomes import Outcome, of_partition, report
 from .terminal.output import offer_to_stop, print_json, print_rows, print_text, progress_bar
 
 if TYPE_CHECKING:
-    from raftlog.admin.moves.results import Move, MovePlan
-    from raftlog.admin.moving import MoveAdmin
+    from raftlog.clients.admin.moves.results import Move, MovePlan
+    from raftlog.clients.admin.moving import MoveAdmin
 
 NO_MOVES: Final = "no partition is being moved"
 

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import typer
 
-from raftlog.text.numbers import plain_number
-from raftlog.text.times import parse_duration
+from raftlog.base.text.numbers import plain_number
+from raftlog.base.text.times import parse_duration
 
 SECONDS: Final = "SECONDS"  # The metavar of options that take seconds.
 NUMBER_TYPES: Final = ("int", "int range", "float", "float range")

@@ -7,9 +7,9 @@ from typing import Annotated, Any
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.client.pairs import parse_pair as parse_pair
-from raftlog.client.pairs import parse_pairs as parse_pairs
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.client.pairs import parse_pair as parse_pair
+from raftlog.clients.client.pairs import parse_pairs as parse_pairs
 
 from .completion import complete_group, complete_topic
 

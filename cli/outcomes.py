@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from raftlog.admin.arguments import about as about
-from raftlog.client.errors import ClientError
-from raftlog.ids import TopicPartition
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.arguments import about as about
+from raftlog.clients.client.errors import ClientError
 
 from .command import CommandSession
 from .exits import exit_status

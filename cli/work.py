@@ -9,10 +9,10 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from typing import Any, Final, TypeAlias
 
-from raftlog.jobs.runtime.logged import WarningLog
-from raftlog.jobs.runtime.work import OnReport, Task, WorkReport
-from raftlog.pipeline.problems import Problem
-from raftlog.text.display import counted
+from raftlog.base.text.display import counted
+from raftlog.pipelines.jobs.runtime.logged import WarningLog
+from raftlog.pipelines.jobs.runtime.work import OnReport, Task, WorkReport
+from raftlog.pipelines.pipeline.problems import Problem
 
 from .command import CommandSession
 from .exits import EXIT_FAILED, EXIT_OK
@@ -38,8 +38,8 @@ def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int
         task = prepare(session, **options)
         if not isinstance(task, Task):
             return task()
-        from raftlog.jobs.runtime.dismissing import failing_differences
-        from raftlog.jobs.runtime.plain import refuse_other_job, reporting
+        from raftlog.pipelines.jobs.runtime.dismissing import failing_differences
+        from raftlog.pipelines.jobs.runtime.plain import refuse_other_job, reporting
 
         # The handlers of signals stay until the last report is written.
         with ExitStack() as signals, ExitStack() as stack:

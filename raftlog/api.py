@@ -1,6 +1,7 @@
 """`raftlog.Admin`, which combines all families of admin methods in one class.
 
-The class is not in admin/ because it also needs doctor/, jobs/ and records/, which import admin/.
+The class is not in clients/admin/ because it also needs ops/doctor/, pipelines/jobs/ and
+clients/records/, which import clients/admin/.
 """
 
 from __future__ import annotations
@@ -9,33 +10,33 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from raftlog.admin.acls import AclAdmin
-from raftlog.admin.archive import ArchiveAdmin
-from raftlog.admin.arguments import Names, one_name
-from raftlog.admin.checked_calls import seconds_of
-from raftlog.admin.cluster import ClusterAdmin
-from raftlog.admin.configs import ConfigAdmin
-from raftlog.admin.connected import Connected
-from raftlog.admin.damage import DamageAdmin
-from raftlog.admin.elections import ElectionAdmin
-from raftlog.admin.groups import GroupAdmin
-from raftlog.admin.history import HistoryAdmin
-from raftlog.admin.moving import MoveAdmin
-from raftlog.admin.offsets import OffsetAdmin
-from raftlog.admin.quorum import QuorumAdmin
-from raftlog.admin.quotas import QuotaAdmin
-from raftlog.admin.tokens import TokenAdmin
-from raftlog.admin.topics import TopicAdmin
-from raftlog.admin.transactions import TransactionAdmin
-from raftlog.admin.users import UserAdmin
-from raftlog.records.admin import RecordAdmin
-from raftlog.records.dead_letters.admin import DeadLetterAdmin
+from raftlog.clients.admin.acls import AclAdmin
+from raftlog.clients.admin.archive import ArchiveAdmin
+from raftlog.clients.admin.arguments import Names, one_name
+from raftlog.clients.admin.checked_calls import seconds_of
+from raftlog.clients.admin.cluster import ClusterAdmin
+from raftlog.clients.admin.configs import ConfigAdmin
+from raftlog.clients.admin.connected import Connected
+from raftlog.clients.admin.damage import DamageAdmin
+from raftlog.clients.admin.elections import ElectionAdmin
+from raftlog.clients.admin.groups import GroupAdmin
+from raftlog.clients.admin.history import HistoryAdmin
+from raftlog.clients.admin.moving import MoveAdmin
+from raftlog.clients.admin.offsets import OffsetAdmin
+from raftlog.clients.admin.quorum import QuorumAdmin
+from raftlog.clients.admin.quotas import QuotaAdmin
+from raftlog.clients.admin.tokens import TokenAdmin
+from raftlog.clients.admin.topics import TopicAdmin
+from raftlog.clients.admin.transactions import TransactionAdmin
+from raftlog.clients.admin.users import UserAdmin
+from raftlog.clients.records.admin import RecordAdmin
+from raftlog.clients.records.dead_letters.admin import DeadLetterAdmin
 
 if TYPE_CHECKING:
-    from raftlog.doctor.findings import Diagnosis
-    from raftlog.doctor.group_progress import GroupProgress
-    from raftlog.pipeline.control import JobControl
-    from raftlog.pipeline.reports import JobStatus
+    from raftlog.ops.doctor.findings import Diagnosis
+    from raftlog.ops.doctor.group_progress import GroupProgress
+    from raftlog.pipelines.pipeline.control import JobControl
+    from raftlog.pipelines.pipeline.reports import JobStatus
 
 
 class Admin(
@@ -77,7 +78,7 @@ class Admin(
         Raises:
             Unreachable: No broker answers.
         """
-        from raftlog.doctor.diagnosis import diagnose_cluster
+        from raftlog.ops.doctor.diagnosis import diagnose_cluster
 
         return diagnose_cluster(self._brokers.live_session(), ignore=ignore)
 
@@ -87,7 +88,7 @@ class Admin(
         The result has only the jobs whose topics the user may describe. A job whose report can't be
         read is `dead`, and its `last_error` says why.
         """
-        from raftlog.pipeline.assessment import list_jobs
+        from raftlog.pipelines.pipeline.assessment import list_jobs
 
         return list_jobs(self._brokers)
 
@@ -123,7 +124,7 @@ class Admin(
             InvalidArgument: The job does not show such a loss or change, or can't repair.
             ClientError: As for `pause_job`.
         """
-        from raftlog.pipeline.control import ids_to_accept
+        from raftlog.pipelines.pipeline.control import ids_to_accept
 
         control = self._control(name)
         control.wait_for_start()
@@ -141,8 +142,8 @@ class Admin(
         return self._control(name).restart()
 
     def _control(self, job: str | JobStatus) -> JobControl:
-        from raftlog.pipeline.control import JobControl
-        from raftlog.pipeline.reports import JobStatus
+        from raftlog.pipelines.pipeline.control import JobControl
+        from raftlog.pipelines.pipeline.reports import JobStatus
 
         name = job.name if isinstance(job, JobStatus) else one_name(job, "name")
         return JobControl(self._brokers, name)
@@ -168,12 +169,12 @@ class Admin(
         )
 
     def _delete_group(self, group: str) -> None:
-        from raftlog.pipeline.group_deletion import delete_guarded
+        from raftlog.pipelines.pipeline.group_deletion import delete_guarded
 
         delete_guarded(self._brokers, group)
 
     def _samples(self, group: str, interval_s: float) -> Iterator[GroupProgress]:
-        from raftlog.doctor.group_progress import GroupWatch
+        from raftlog.ops.doctor.group_progress import GroupWatch
 
         watch = GroupWatch()
         while True:

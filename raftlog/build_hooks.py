@@ -20,9 +20,9 @@ from setuptools.command.bdist_wheel import bdist_wheel
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
 
-from raftlog import compiled
+from raftlog.base import compiled
+from raftlog.base.version import COMMIT, COMMIT_FILE
 from raftlog.compile import CompileError, build, missing_tools, ship_small_build
-from raftlog.version import COMMIT, COMMIT_FILE
 
 # Where mypy's own dependencies have wheels. Elsewhere, asking for it could fail the installation.
 _HAS_MYPY: Final = (

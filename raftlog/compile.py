@@ -26,9 +26,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-from raftlog import compiled
-from raftlog.extras import missing_text
-from raftlog.system import locks, memory, processes, signals
+from raftlog.base import compiled
+from raftlog.base.extras import missing_text
+from raftlog.base.system import locks, memory, processes, signals
 
 # An unfinished build that is older than this counts as killed. One in the background can be slow.
 _BUILD_S_MAX: Final = 24 * 3600
@@ -54,18 +54,18 @@ setup(name="raftlog", packages=[], ext_modules=modules, script_args=arguments)
 """
 _IMPORT_CHECK: Final = """
 import importlib, importlib.util, os, sys
-from raftlog import compiled
+from raftlog.base import compiled
 os.environ[compiled.VARIABLE] = os.getcwd()
 assert compiled.use()
 if importlib.util.find_spec("kio"):  # During an installation, the dependencies are missing.
     for name in sys.argv[1:]:
         importlib.import_module(name)
 """
-_NODE_MODULES: Final = ("raftlog.server.run", "raftlog.server.broker_role")
+_NODE_MODULES: Final = ("raftlog.node.server.run", "raftlog.node.server.broker_role")
 
 
 class CompileError(Exception):
-    """Why there is no build, in one line. `raftlog.errors` would need the dependencies."""
+    """Why there is no build, in one line. `raftlog.base.errors` would need the dependencies."""
 
 
 def missing_tools() -> str | None:

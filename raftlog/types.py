@@ -3,15 +3,22 @@
 Programs import them from here, because the modules that define them are internal.
 """
 
-from raftlog.admin.acls import Acl
-from raftlog.admin.arguments import ConfigValue, Duration, Names, OnError, Partitions
-from raftlog.admin.by_partition import ByPartition
-from raftlog.admin.choosing import Plan
-from raftlog.admin.cluster import Broker, BrokerDescription, ClusterDescription, SupportedApi
-from raftlog.admin.configs import Config, ConfigResource, ConfigSynonym
-from raftlog.admin.damage_results import BrokerScrub, Damage, Loss, Scrub
-from raftlog.admin.elections import Elections, LeaderlessPartition, ReplicaLog
-from raftlog.admin.group_results import (
+from raftlog.base.ids import TopicName, TopicPartition
+from raftlog.base.protocol.history import ClusterEvent
+from raftlog.clients.admin.acls import Acl
+from raftlog.clients.admin.arguments import ConfigValue, Duration, Names, OnError, Partitions
+from raftlog.clients.admin.by_partition import ByPartition
+from raftlog.clients.admin.choosing import Plan
+from raftlog.clients.admin.cluster import (
+    Broker,
+    BrokerDescription,
+    ClusterDescription,
+    SupportedApi,
+)
+from raftlog.clients.admin.configs import Config, ConfigResource, ConfigSynonym
+from raftlog.clients.admin.damage_results import BrokerScrub, Damage, Loss, Scrub
+from raftlog.clients.admin.elections import Elections, LeaderlessPartition, ReplicaLog
+from raftlog.clients.admin.group_results import (
     GroupDescription,
     GroupPartition,
     GroupSummary,
@@ -19,41 +26,39 @@ from raftlog.admin.group_results import (
     OffsetChange,
     OffsetChanges,
 )
-from raftlog.admin.moves.results import BrokerLoad, Move, MovePlan, MoveStatus, PlanStatus
-from raftlog.admin.offsets import FoundOffset, Limit, OffsetRange
-from raftlog.admin.queries.features import Feature
-from raftlog.admin.queries.log_dirs import LogDirectory, StoredReplica
-from raftlog.admin.queries.transactions import (
+from raftlog.clients.admin.moves.results import BrokerLoad, Move, MovePlan, MoveStatus, PlanStatus
+from raftlog.clients.admin.offsets import FoundOffset, Limit, OffsetRange
+from raftlog.clients.admin.queries.features import Feature
+from raftlog.clients.admin.queries.log_dirs import LogDirectory, StoredReplica
+from raftlog.clients.admin.queries.transactions import (
     OpenTransaction,
     ProducerState,
     TransactionDescription,
     TransactionSummary,
 )
-from raftlog.admin.quorum import QuorumDescription, QuorumReplica
-from raftlog.admin.quotas import Quota
-from raftlog.admin.tokens import Token
-from raftlog.admin.topics import (
+from raftlog.clients.admin.quorum import QuorumDescription, QuorumReplica
+from raftlog.clients.admin.quotas import Quota
+from raftlog.clients.admin.tokens import Token
+from raftlog.clients.admin.topics import (
     PartitionDescription,
     ReplicaPosition,
     TopicDescription,
     TopicSummary,
 )
-from raftlog.admin.users import Credential, User
-from raftlog.client.progress import OnProgress, Progress
-from raftlog.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
-from raftlog.doctor.group_progress import GroupProgress, LagReason
-from raftlog.doctor.pace import Pace
-from raftlog.ids import TopicName, TopicPartition
-from raftlog.pipeline.kinds import JobKind
-from raftlog.pipeline.links import Destination, Difference, Link
-from raftlog.pipeline.problems import Cause, Problem
-from raftlog.pipeline.reports import JobState, JobStatus
-from raftlog.protocol.history import ClusterEvent
-from raftlog.records.admin import Produced
-from raftlog.records.dead_letters.admin import Retried
-from raftlog.records.record import ConsumedRecord, Content, JobRecord, Record, Structured
-from raftlog.records.record_file import RecordFile
-from raftlog.records.record_reader.iterator import RecordIterator
+from raftlog.clients.admin.users import Credential, User
+from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.records.admin import Produced
+from raftlog.clients.records.dead_letters.admin import Retried
+from raftlog.clients.records.record import ConsumedRecord, Content, JobRecord, Record, Structured
+from raftlog.clients.records.record_file import RecordFile
+from raftlog.clients.records.record_reader.iterator import RecordIterator
+from raftlog.ops.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
+from raftlog.ops.doctor.group_progress import GroupProgress, LagReason
+from raftlog.ops.doctor.pace import Pace
+from raftlog.pipelines.pipeline.kinds import JobKind
+from raftlog.pipelines.pipeline.links import Destination, Difference, Link
+from raftlog.pipelines.pipeline.problems import Cause, Problem
+from raftlog.pipelines.pipeline.reports import JobState, JobStatus
 
 __all__ = [
     "Acl",

@@ -13,7 +13,7 @@ from collections.abc import Generator
 
 import pytest
 
-from raftlog.grouping import grouped
+from raftlog.base.grouping import grouped
 
 
 @pytest.hookimpl(wrapper=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftlog import compiled
+from raftlog.base import compiled
 
 needs_source = pytest.mark.skipif(
     compiled.is_used(),

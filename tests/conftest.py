@@ -24,8 +24,8 @@ import typer.main
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from raftlog.config.kafka_defaults import KAFKA_BEHAVIOUR
-from raftlog.registry.embedded import stopping_registries
+from raftlog.base.config.kafka_defaults import KAFKA_BEHAVIOUR
+from raftlog.clients.registry.embedded import stopping_registries
 from raftlog.testing import plugin
 from raftlog.testing.cluster import Cluster, running_clusters
 from raftlog.testing.nodes import TEST_SETTINGS
@@ -207,7 +207,7 @@ def stop_kafka_python() -> None:
 @pytest.fixture(scope="session", autouse=True)
 def no_wait_for_other_writers() -> Iterator[None]:
     """Let `add_partitions` return at once. The writers in this process need no time to follow."""
-    with mock.patch("raftlog.client.topic_changes.FOLLOWED_S", 0):
+    with mock.patch("raftlog.clients.client.topic_changes.FOLLOWED_S", 0):
         yield
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.config.variables import variable_of
+from raftlog.base.config.variables import variable_of
 
 FEW_PARTITIONS: Final = {
     "offsets.topic.num.partitions": "3",

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import run_here
 from tests.waiting import eventually
 

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
 
-from raftlog.ids import parse_uuid
-from raftlog.local.files.node_files import read_properties
+from raftlog.base.ids import parse_uuid
+from raftlog.ops.local.files.node_files import read_properties
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT
 

@@ -67,7 +67,7 @@ class Scheduling(LoadFileScheduling):
     def _split_scope(self, nodeid: str) -> str:
         if self.config.getoption("minutes", None) is not None:
             return super()._split_scope(nodeid)  # One worker counts the time of a test's seeds.
-        independent = ("tests/simulation/", "tests/chaos/", "tests/released/test_upgrade.py")
+        independent = ("tests/simulation/", "tests/ops/chaos/", "tests/released/test_upgrade.py")
         return nodeid if nodeid.startswith(independent) else super()._split_scope(nodeid)
 
     def remove_node(self, node: Any) -> str | None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftlog.core.log.batch_validation import BatchValidation
-from raftlog.core.log.intake import Intake, UnvalidatedBatch
+from raftlog.node.core.log.batch_validation import BatchValidation
+from raftlog.node.core.log.intake import Intake, UnvalidatedBatch
 
 
 def finished(steps: Any) -> Any:

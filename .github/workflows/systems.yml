@@ -41,7 +41,7 @@ jobs:
         if: ${{ !cancelled() }}
         run: | # They run elsewhere, so that the source tree can't be imported.
           mkdir -p "$RUNNER_TEMP/run/tests"
-          cp -R tests/kit tests/system/test_system_files.py tests/system/test_windows_processes.py "$RUNNER_TEMP/run"
+          cp -R tests/kit tests/base/system/test_system_files.py tests/base/system/test_windows_processes.py "$RUNNER_TEMP/run"
           cp tests/waiting.py "$RUNNER_TEMP/run/tests"
           cd "$RUNNER_TEMP/run"
           printf '[pytest]\nmarkers =\n  long\n  soak\ntimeout = 600\n' >pytest.ini

@@ -10,22 +10,29 @@ from typing import Annotated, Final, cast, get_args
 
 import typer
 
-from raftlog.admin.queries.configs import value_of
-from raftlog.admin.queries.partitions import is_pattern
-from raftlog.client.errors import InvalidArgument
-from raftlog.client.pairs import parse_pairs
-from raftlog.extras import require
-from raftlog.jobs.capture.options import (
+from raftlog.base.extras import require
+from raftlog.base.text.display import counted
+from raftlog.base.text.passwords import without_login
+from raftlog.clients.admin.queries.configs import value_of
+from raftlog.clients.admin.queries.partitions import is_pattern
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.client.pairs import parse_pairs
+from raftlog.clients.records.captured.values import Format
+from raftlog.pipelines.jobs.capture.options import (
     NOT_IN_TOPICS,
     CaptureOptions,
     qualified,
     usual_topic,
 )
-from raftlog.jobs.runtime.job_file import NAME
-from raftlog.jobs.runtime.work import Decisions, OnReport, Task, Work, WorkReport, work_id_of
-from raftlog.records.captured.values import Format
-from raftlog.text.display import counted
-from raftlog.text.passwords import without_login
+from raftlog.pipelines.jobs.runtime.job_file import NAME
+from raftlog.pipelines.jobs.runtime.work import (
+    Decisions,
+    OnReport,
+    Task,
+    Work,
+    WorkReport,
+    work_id_of,
+)
 
 from ..command import CommandSession, command
 from ..exits import EXIT_INTERRUPTED, EXIT_OK
@@ -172,13 +179,13 @@ def capture(
 
 
 def _measure(session: CommandSession, options: CaptureOptions) -> WorkReport:
-    from raftlog.jobs.capture.checks import measure_slot
+    from raftlog.pipelines.jobs.capture.checks import measure_slot
 
     return measure_slot(session, options)
 
 
 def _checked_prefix(given: str | None, url: str) -> str:
-    from raftlog.jobs.capture.connections import parse_url
+    from raftlog.pipelines.jobs.capture.connections import parse_url
 
     database = parse_url(url).get("dbname")
     if given is None and not database:
@@ -200,7 +207,7 @@ def _column_of(typed: str) -> str:
 
 
 def _print_set_up(session: CommandSession, options: CaptureOptions) -> int:
-    from raftlog.jobs.capture.set_up import set_up_sql
+    from raftlog.pipelines.jobs.capture.set_up import set_up_sql
 
     text = set_up_sql(options)
     if session.as_json:
@@ -212,7 +219,7 @@ def _print_set_up(session: CommandSession, options: CaptureOptions) -> int:
 
 
 def _check(session: CommandSession, options: CaptureOptions) -> list[str]:
-    from raftlog.jobs.capture.checks import check_capture
+    from raftlog.pipelines.jobs.capture.checks import check_capture
 
     return check_capture(session, options)
 
@@ -223,7 +230,7 @@ def _copy(
     is_stopped: Callable[[], bool],
     report: OnReport,
 ) -> int:
-    from raftlog.jobs.capture.capture import Capture
+    from raftlog.pipelines.jobs.capture.capture import Capture
 
     printer = ReportPrinter("capture", report)
     is_done = Capture(session, options, say=printer.say).run(is_stopped, printer.show)

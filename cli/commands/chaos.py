@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.extras import needed_for
+from raftlog.base.extras import needed_for
+from raftlog.clients.client.errors import ClientError, InvalidArgument
 
 from ..common_options import CLUSTER_OPTIONS, given_to, ignores
 from ..exits import EXIT_FAILED, EXIT_OK
@@ -23,9 +23,9 @@ from ..terminal.output import print_error, print_json, print_table, print_text
 from ..terminal.signals import noting_signals
 
 if TYPE_CHECKING:
-    from raftlog.chaos.checking.histories import Anomaly, Verdict
-    from raftlog.chaos.options import Options
-    from raftlog.chaos.outcome import Outcome
+    from raftlog.ops.chaos.checking.histories import Anomaly, Verdict
+    from raftlog.ops.chaos.options import Options
+    from raftlog.ops.chaos.outcome import Outcome
 
 ANOMALIES_PRINTED_MAX: Final = 20
 SECONDS_PER_MINUTE: Final = 60.0
@@ -41,8 +41,8 @@ app = typer.Typer(
 @ignores(*CLUSTER_OPTIONS)
 def list_scenarios(context: typer.Context) -> int:
     """List the built-in scenarios."""
-    from raftlog.chaos.scenario_files import load_all
-    from raftlog.chaos.scenario_keys import MEASURES
+    from raftlog.ops.chaos.scenario_files import load_all
+    from raftlog.ops.chaos.scenario_keys import MEASURES
 
     found = load_all()
     if given_to(context).as_json:
@@ -78,7 +78,7 @@ def check(
 
     The exit status is 1 if the history has an anomaly.
     """
-    from raftlog.chaos.history_file import check_history
+    from raftlog.ops.chaos.history_file import check_history
 
     verdict = check_history(history)
     if given_to(context).as_json:
@@ -92,7 +92,7 @@ def check(
 @ignores(*CLUSTER_OPTIONS, "as_json")
 def describe_format() -> int:
     """Describe the format of a history, and the anomalies that `chaos check` finds."""
-    from raftlog.chaos.checking import histories
+    from raftlog.ops.chaos.checking import histories
 
     assert histories.__doc__ is not None
     print_text(histories.__doc__.strip())
@@ -216,9 +216,9 @@ def run(
     with needed_for("this command"):
         import confluent_kafka  # noqa: F401
 
-    from raftlog.chaos.options import make_options
-    from raftlog.chaos.run import ChaosRun
-    from raftlog.system.namespaces import what_is_missing
+    from raftlog.base.system.namespaces import what_is_missing
+    from raftlog.ops.chaos.options import make_options
+    from raftlog.ops.chaos.run import ChaosRun
 
     from ..terminal.chaos_view import JsonView, LiveView, View
 
@@ -273,7 +273,7 @@ def run(
 
     is_ok = outcome.passed
     if report is not None:
-        from raftlog.chaos.report import write
+        from raftlog.ops.chaos.report import write
 
         try:
             write(report, outcome, title=options.title, seed=options.seed)
@@ -309,7 +309,7 @@ def print_directory(directory: Path) -> None:
 @ignores(*CLUSTER_OPTIONS)
 def client(spec: Annotated[str, typer.Argument()]) -> int:
     """Run one client of a chaos run, until SIGTERM or the end of its work."""
-    from raftlog.chaos.client_process import run_client
+    from raftlog.ops.chaos.client_process import run_client
 
     logging.basicConfig(level=logging.ERROR, stream=sys.stderr)
     return run_client(spec)
@@ -317,7 +317,7 @@ def client(spec: Annotated[str, typer.Argument()]) -> int:
 
 def show(outcome: Outcome, options: Options, *, report: Path | None, as_json: bool) -> None:
     """Print the result of a run. The verdict is the last line."""
-    from raftlog.chaos.summary import LOSS_IS_EXPECTED, describe_failure, describe_round
+    from raftlog.ops.chaos.summary import LOSS_IS_EXPECTED, describe_failure, describe_round
 
     if as_json:
         print_json(outcome_fields(outcome, options))
@@ -410,7 +410,7 @@ def verdict_fields(verdict: Verdict) -> dict[str, Any]:
 
 def print_verdict(verdict: Verdict, *, unsure: int | None = None) -> None:
     """Print the kinds of anomalies and the losses, and then the details."""
-    from raftlog.chaos.summary import WHY_ACKS_1_LOSES, describe_kinds, describe_losses
+    from raftlog.ops.chaos.summary import WHY_ACKS_1_LOSES, describe_kinds, describe_losses
 
     print_text(
         "no anomalies" if verdict.is_clean else f"anomalies: {describe_kinds(verdict.anomalies)}"

@@ -8,9 +8,9 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.admin.configs import Config, ConfigAdmin, plain_documentation
-from raftlog.admin.connected import connect
-from raftlog.admin.queries.configs import (
+from raftlog.clients.admin.configs import Config, ConfigAdmin, plain_documentation
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.queries.configs import (
     ALL_BROKERS,
     DEFAULT_SOURCE,
     RESOURCE_TYPES,

@@ -11,10 +11,10 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.client.errors import ClientError
-from raftlog.extras import needed_for, require
-from raftlog.local.up.lazy_console import KEY_PARAMETER, KEY_VARIABLE, PORT_DEFAULT
-from raftlog.system import sockets
+from raftlog.base.extras import needed_for, require
+from raftlog.base.system import sockets
+from raftlog.clients.client.errors import ClientError
+from raftlog.ops.local.up.lazy_console import KEY_PARAMETER, KEY_VARIABLE, PORT_DEFAULT
 
 from ..command import CommandSession, command
 from ..terminal.output import print_error, print_json, print_text
@@ -99,10 +99,10 @@ def console(
     they see.
     """
     with needed_for("raftlog console", extra="console"):
-        from raftlog.console.server import make_app
-        from raftlog.console.serving import serve
-    from raftlog.console.accounts import needs_key
-    from raftlog.text.log_lines import escape_default_output
+        from raftlog.ops.console.server import make_app
+        from raftlog.ops.console.serving import serve
+    from raftlog.base.text.log_lines import escape_default_output
+    from raftlog.ops.console.accounts import needs_key
 
     escape_default_output()
     if registry is not None:
@@ -136,8 +136,8 @@ def console(
 
 def listening(host: str, port: int) -> socket.socket:
     """Return a listening socket. Raises ClientError if the port is in use."""
-    from raftlog.errors import ConfigError
-    from raftlog.registry.web import listen
+    from raftlog.base.errors import ConfigError
+    from raftlog.clients.registry.web import listen
 
     try:
         return listen(host, port)

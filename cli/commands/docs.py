@@ -15,8 +15,8 @@ from typing import Annotated, Final, NamedTuple
 import typer
 
 import raftlog
-from raftlog.client.errors import ClientError
-from raftlog.text.shell import shell_command
+from raftlog.base.text.shell import shell_command
+from raftlog.clients.client.errors import ClientError
 
 from ..command import CommandSession, command
 from ..terminal.output import print_json, print_list, print_text, terminal_width

@@ -10,11 +10,11 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.doctor.diagnosis import check_names, diagnose_cluster, diagnose_directory
-from raftlog.doctor.findings import Diagnosis, Finding, Level
-from raftlog.text.display import counted
-from raftlog.text.pasting import is_to_paste, lines_of
+from raftlog.base.text.display import counted
+from raftlog.base.text.pasting import is_to_paste, lines_of
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.ops.doctor.diagnosis import check_names, diagnose_cluster, diagnose_directory
+from raftlog.ops.doctor.findings import Diagnosis, Finding, Level
 
 from ..command import CommandSession, command
 from ..exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS

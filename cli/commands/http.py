@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.extras import needed_for, require
-from raftlog.jobs.runtime.job_file import NAME
-from raftlog.jobs.runtime.work import OnReport, Service, Task, Work, work_id_of
+from raftlog.base.extras import needed_for, require
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.pipelines.jobs.runtime.job_file import NAME
+from raftlog.pipelines.jobs.runtime.work import OnReport, Service, Task, Work, work_id_of
 
 from ..command import CommandSession, command
 from ..options import PartitionerOption, option
@@ -22,7 +22,7 @@ from ..terminal.output import print_json, print_text, print_warning
 from ..work import ReportPrinter, as_plain_command
 
 if TYPE_CHECKING:
-    from raftlog.jobs.http.input import HttpInput
+    from raftlog.pipelines.jobs.http.input import HttpInput
 
 SECRET_HELP: Final = (
     "A file with the tokens, or with the secrets for --verify, one a line. "
@@ -97,8 +97,8 @@ def http(
     """
     require("raftlog http", extra="http")
     with needed_for("raftlog http", extra="http"):
-        from raftlog.jobs.http.input import HttpInput
-        from raftlog.jobs.http.options import HttpOptions
+        from raftlog.pipelines.jobs.http.input import HttpInput
+        from raftlog.pipelines.jobs.http.options import HttpOptions
     if name is not None and not NAME.fullmatch(name):
         raise InvalidArgument("--name takes up to 200 letters, digits, `.`, `_` and `-`")
     options = HttpOptions(

@@ -11,9 +11,9 @@ from typing import Annotated
 
 import typer
 
-from raftlog.client.errors import file_errors
-from raftlog.local.monitoring.grafana import dashboard_json
-from raftlog.local.monitoring.prometheus import DOCTOR_PORT
+from raftlog.clients.client.errors import file_errors
+from raftlog.ops.local.monitoring.grafana import dashboard_json
+from raftlog.ops.local.monitoring.prometheus import DOCTOR_PORT
 
 from ..command import CommandSession, command
 from ..common_options import CLUSTER_OPTIONS, ignores
@@ -75,9 +75,9 @@ def jobs(
     If the cluster has logins, the user `prometheus` must send the password of the nodes' metrics.
     It is taken from RAFTLOG_METRICS_PASSWORD, or from passwords.properties beside the client file.
     """
-    from raftlog.doctor.diagnosis import check_names
-    from raftlog.doctor.metrics import JobMetricsServer
-    from raftlog.local.security.metrics_password import metrics_password
+    from raftlog.ops.doctor.diagnosis import check_names
+    from raftlog.ops.doctor.metrics import JobMetricsServer
+    from raftlog.ops.local.security.metrics_password import metrics_password
 
     ignored = check_names(ignore or (), "--ignore")
     session = replace(session, shows_waiting=False)

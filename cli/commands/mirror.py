@@ -12,17 +12,19 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from raftlog.admin.checked_calls import seconds_of
-from raftlog.admin.queries.configs import value_of
-from raftlog.admin.queries.partitions import is_pattern
-from raftlog.client.brokers import Brokers
-from raftlog.client.default_cluster import choose_cluster
-from raftlog.client.errors import InvalidArgument, as_invalid_argument
-from raftlog.client.pairs import parse_pairs
-from raftlog.client.profiles import read_profiles
-from raftlog.client.session import Session
-from raftlog.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
-from raftlog.jobs.runtime.work import (
+from raftlog.base.text.display import counted
+from raftlog.base.text.numbers import parse_size
+from raftlog.clients.admin.checked_calls import seconds_of
+from raftlog.clients.admin.queries.configs import value_of
+from raftlog.clients.admin.queries.partitions import is_pattern
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.default_cluster import choose_cluster
+from raftlog.clients.client.errors import InvalidArgument, as_invalid_argument
+from raftlog.clients.client.pairs import parse_pairs
+from raftlog.clients.client.profiles import read_profiles
+from raftlog.clients.client.session import Session
+from raftlog.pipelines.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
+from raftlog.pipelines.jobs.runtime.work import (
     Decisions,
     MissingSource,
     OnReport,
@@ -32,8 +34,6 @@ from raftlog.jobs.runtime.work import (
     WorkReport,
     work_id_of,
 )
-from raftlog.text.display import counted
-from raftlog.text.numbers import parse_size
 
 from ..command import CommandSession, command
 from ..common_options import CLUSTER_CHOICE
@@ -43,7 +43,7 @@ from ..terminal.output import confirm, print_json, print_text, print_warning
 from ..work import Action, CatchUpBar, ReportPrinter, as_plain_command
 
 if TYPE_CHECKING:
-    from raftlog.jobs.mirror.promotion import Promotion
+    from raftlog.pipelines.jobs.mirror.promotion import Promotion
 
 PROMOTE: Final = "promote"
 INTERVAL_S_MAX: Final = 3600
@@ -217,7 +217,7 @@ def mirror(
 def _measure(
     source: Session, target: Session, options: MirrorOptions, complete_ms: int
 ) -> WorkReport:
-    from raftlog.jobs.mirror.paused import measure_source
+    from raftlog.pipelines.jobs.mirror.paused import measure_source
 
     return measure_source(source, target, options, complete_ms)
 
@@ -261,7 +261,7 @@ def _session_of(cluster: str, config: Path | None, flag: str, common: Session) -
 
 
 def _check(source: Session, target: Session, options: MirrorOptions) -> list[str]:
-    from raftlog.jobs.mirror.checks import check_mirror, no_match_text
+    from raftlog.pipelines.jobs.mirror.checks import check_mirror, no_match_text
 
     problems = check_mirror(source, target, options)
     if problems == [no_match_text(options)]:
@@ -277,8 +277,8 @@ def _copy(
     is_stopped: Callable[[], bool],
     report: OnReport,
 ) -> int:
-    from raftlog.jobs.mirror.mirror import Mirror
-    from raftlog.system.memory import share_heap
+    from raftlog.base.system.memory import share_heap
+    from raftlog.pipelines.jobs.mirror.mirror import Mirror
 
     # Each broker has a thread. Between clusters of three nodes, this saves 40 of 120 MiB.
     share_heap()
@@ -294,7 +294,7 @@ def _copy(
 def _promote(
     session: CommandSession, source: Session, target: Session, options: MirrorOptions
 ) -> int:
-    from raftlog.jobs.mirror.promotion import promote
+    from raftlog.pipelines.jobs.mirror.promotion import promote
 
     with Brokers(source) as old, Brokers(target) as new, closing(CatchUpBar()) as bar:
         view = ReportPrinter("mirror", bar.show)
@@ -306,7 +306,7 @@ def _promote(
 def _promote_by_force(
     session: CommandSession, target: Session, options: MirrorOptions, *, yes: bool
 ) -> int:
-    from raftlog.jobs.mirror.promotion import promote_by_force
+    from raftlog.pipelines.jobs.mirror.promotion import promote_by_force
 
     def ask(planned: Promotion) -> None:
         topics = ", ".join(planned.topics) or "no topic"

@@ -6,13 +6,13 @@ from typing import Annotated, Any
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.offsets import FoundOffset, OffsetAdmin, OffsetRange
-from raftlog.admin.queries.offsets import SPECIAL_TIMES
-from raftlog.client.errors import ClientError
-from raftlog.client.time_arguments import parse_timestamp
-from raftlog.ids import TopicPartition
-from raftlog.text.display import iso_time
+from raftlog.base.ids import TopicPartition
+from raftlog.base.text.display import iso_time
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.offsets import FoundOffset, OffsetAdmin, OffsetRange
+from raftlog.clients.admin.queries.offsets import SPECIAL_TIMES
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.time_arguments import parse_timestamp
 
 from ..command import CommandSession, command
 from ..options import PartitionArguments

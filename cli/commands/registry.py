@@ -8,9 +8,9 @@ from typing import Annotated
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.extras import needed_for, require
-from raftlog.registry.embedded import HOST, PORT_DEFAULT, serving_for
+from raftlog.base.extras import needed_for, require
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.registry.embedded import HOST, PORT_DEFAULT, serving_for
 
 from ..command import CommandSession, command
 from ..terminal.output import print_json, print_text
@@ -66,14 +66,14 @@ def registry(
     """
     import asyncio
 
-    from raftlog.system.loops import new_loop, on_stop_signals
-    from raftlog.text.log_lines import escape_default_output
+    from raftlog.base.system.loops import new_loop, on_stop_signals
+    from raftlog.base.text.log_lines import escape_default_output
 
     escape_default_output()
     require("raftlog registry", extra="registry")
     with needed_for("raftlog registry", extra="registry"):
-        from raftlog.registry.logins import needs_login
-        from raftlog.registry.web import is_loopback
+        from raftlog.clients.registry.logins import needs_login
+        from raftlog.clients.registry.web import is_loopback
     properties = session.properties
     # A registry that other machines can reach needs both logins and HTTPS.
     if not is_loopback(listen) and not insecure:

@@ -8,15 +8,15 @@ from typing import Annotated, Any
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.queries.names import kafka_names
-from raftlog.admin.queries.partitions import grouped, parse_partition, partitions_text
-from raftlog.admin.queries.transactions import OpenTransaction, TransactionDescription
-from raftlog.admin.transactions import HANGING_AFTER, STATES, TransactionAdmin
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.client.time_arguments import parse_duration
-from raftlog.ids import TopicPartition
-from raftlog.text.display import duration_text, iso_time
+from raftlog.base.ids import TopicPartition
+from raftlog.base.text.display import duration_text, iso_time
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.queries.names import kafka_names
+from raftlog.clients.admin.queries.partitions import grouped, parse_partition, partitions_text
+from raftlog.clients.admin.queries.transactions import OpenTransaction, TransactionDescription
+from raftlog.clients.admin.transactions import HANGING_AFTER, STATES, TransactionAdmin
+from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.client.time_arguments import parse_duration
 
 from ..command import CommandSession, command
 from ..completion import complete_transaction

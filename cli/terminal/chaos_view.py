@@ -8,11 +8,11 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from raftlog.chaos.faults import named
-from raftlog.chaos.lanes import Lanes, Span
-from raftlog.chaos.summary import describe_fault, describe_latency, describe_pause
-from raftlog.chaos.timeline import Band, Event, Timeline
-from raftlog.text.display import counted, printable
+from raftlog.base.text.display import counted, printable
+from raftlog.ops.chaos.faults import named
+from raftlog.ops.chaos.lanes import Lanes, Span
+from raftlog.ops.chaos.summary import describe_fault, describe_latency, describe_pause
+from raftlog.ops.chaos.timeline import Band, Event, Timeline
 
 from .output import LiveDisplay, print_json
 

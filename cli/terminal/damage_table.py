@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftlog.admin.damage_results import Damage
-from raftlog.text.display import offsets_text
+from raftlog.base.text.display import offsets_text
+from raftlog.clients.admin.damage_results import Damage
 
 from .output import print_table
 

@@ -13,7 +13,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from raftlog.system.terminal import HAS_PAGER
+from raftlog.base.system.terminal import HAS_PAGER
 
 
 def show_markdown(text: str, *, width: int) -> None:

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import typer
 
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.client.progress import Status
-from raftlog.system.terminal import open_terminal, piped_answer
-from raftlog.text.display import printable
-from raftlog.text.passwords import without_passwords
-from raftlog.text.pasting import lines_of, tidied
+from raftlog.base.system.terminal import open_terminal, piped_answer
+from raftlog.base.text.display import printable
+from raftlog.base.text.passwords import without_passwords
+from raftlog.base.text.pasting import lines_of, tidied
+from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.client.progress import Status
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

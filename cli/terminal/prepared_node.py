@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from raftlog.text.shell import shell_command
+from raftlog.base.text.shell import shell_command
 
 from .output import print_json, print_text, print_warning
 
 if TYPE_CHECKING:
-    from raftlog.local.nodes.new_node import PreparedNode
+    from raftlog.ops.local.nodes.new_node import PreparedNode
 
 
 def print_prepared(node: PreparedNode, *, as_json: bool) -> None:
     """Say where the node is, and what to do next."""
-    from raftlog.local.files.durability import describe_durability
-    from raftlog.local.files.machine_files import machine_directory, start_command
-    from raftlog.local.monitoring.prometheus import how_to_watch
+    from raftlog.ops.local.files.durability import describe_durability
+    from raftlog.ops.local.files.machine_files import machine_directory, start_command
+    from raftlog.ops.local.monitoring.prometheus import how_to_watch
 
     for warning in filter(None, (node.warning, node.archive_problem)):
         print_warning(warning)

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import typer
 
-from raftlog.system.pipes import discard, is_reader_gone, needing_reader
+from raftlog.base.system.pipes import discard, is_reader_gone, needing_reader
 
 
 @contextmanager

@@ -11,7 +11,7 @@ import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from raftlog.system.signals import HANGUP_SIGNALS, STOP_SIGNALS, is_ctrl_c, listen_for_stop
+from raftlog.base.system.signals import HANGUP_SIGNALS, STOP_SIGNALS, is_ctrl_c, listen_for_stop
 
 from ..exits import EXIT_INTERRUPTED
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from raftlog.text.display import duration_text
+from raftlog.base.text.display import duration_text
 
 from .output import print_warning
 

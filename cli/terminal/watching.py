@@ -8,16 +8,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
 
-from raftlog.client.errors import ClientError
-from raftlog.client.outages import is_outage
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.outages import is_outage
 
 from .output import print_text, print_warning
 from .readers import only_printing
 
 if TYPE_CHECKING:
-    from raftlog.admin.evidence import Evidence
-    from raftlog.client.brokers import Brokers
-    from raftlog.client.session import Session
+    from raftlog.clients.admin.evidence import Evidence
+    from raftlog.clients.client.brokers import Brokers
+    from raftlog.clients.client.session import Session
 
 PAUSE_S: Final = 1.0
 CLEAR_SCREEN: Final = "\x1b[2J\x1b[H"
@@ -33,7 +33,7 @@ def clear_screen() -> None:
 
 def warn_if_unconfirmed(session: Session) -> None:
     """Say why the metadata that a command has printed may be out of date, if it may."""
-    from raftlog.admin.poller import ClusterPoller
+    from raftlog.clients.admin.poller import ClusterPoller
 
     with suppress(ClientError), ClusterPoller(session) as poller:
         evidence = poller.poll_until_settled()
@@ -86,7 +86,7 @@ def watch_cluster(
 
     Raises ClientError. An outage ends the command only if the cluster has never answered.
     """
-    from raftlog.admin.poller import ClusterPoller
+    from raftlog.clients.admin.poller import ClusterPoller
 
     with only_printing(), ClusterPoller(session, asks_health=True) as poller:
         while True:

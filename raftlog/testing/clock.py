@@ -17,25 +17,25 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.broker.coordinators.runtime import CoordinatorRuntime
-from raftlog.core.controller import tokens
-from raftlog.core.coordinators.shard import Outcome, Shard
-from raftlog.core.coordinators.transactions.shard import TransactionShard
-from raftlog.environment import Buffer, Clock, Timer
-from raftlog.errors import (
+from raftlog.base.environment import Buffer, Clock, Timer
+from raftlog.base.errors import (
     CoordinatorLoadInProgress,
     CoordinatorNotAvailable,
     CorruptMessage,
     NotCoordinator,
     UnsupportedForMessageFormat,
 )
-from raftlog.protocol.batches import HEADER_BYTES, build_batch, peek, verify
-from raftlog.protocol.compression import Compression
-from raftlog.system import clocks
+from raftlog.base.protocol.batches import HEADER_BYTES, build_batch, peek, verify
+from raftlog.base.protocol.compression import Compression
+from raftlog.base.system import clocks
+from raftlog.node.broker.coordinators.runtime import CoordinatorRuntime
+from raftlog.node.core.controller import tokens
+from raftlog.node.core.coordinators.shard import Outcome, Shard
+from raftlog.node.core.coordinators.transactions.shard import TransactionShard
 from raftlog.testing import resetting
 
 if TYPE_CHECKING:
-    from raftlog.server.node import Node
+    from raftlog.node.server.node import Node
     from raftlog.testing.host.running import RunningCluster
 
 ADVANCE_TIMEOUT_MS: Final = 60_000

@@ -16,14 +16,14 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, TypeVar, Unpack
 
-from raftlog.client.default_cluster import kit_servers
-from raftlog.client.topic_changes import TopicChanges
-from raftlog.config.types import text_of
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.ids import NO_NODE, NodeId, Offset, TopicPartition, format_uuid
-from raftlog.server.node import Node
-from raftlog.storage.disk.files import OsFiles
-from raftlog.system import descriptors
+from raftlog.base.config.types import text_of
+from raftlog.base.ids import NO_NODE, NodeId, Offset, TopicPartition, format_uuid
+from raftlog.base.system import descriptors
+from raftlog.clients.client.default_cluster import kit_servers
+from raftlog.clients.client.topic_changes import TopicChanges
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.server.node import Node
+from raftlog.node.storage.disk.files import OsFiles
 from raftlog.testing import report, resetting
 from raftlog.testing.clock import ClusterClock
 from raftlog.testing.faults.faults import FAILING_SYNC, FULL, Fault, Faults

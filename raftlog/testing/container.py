@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
-from raftlog.config.node import key_of
+from raftlog.base.config.node import key_of
 from raftlog.testing.cluster import Cluster
 from raftlog.testing.host.ports import HOST
 

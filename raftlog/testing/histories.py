@@ -1,9 +1,9 @@
 """Checks a recorded history of client operations.
 
-`raftlog.chaos.checking.histories` describes the format and the anomalies.
+`raftlog.ops.chaos.checking.histories` describes the format and the anomalies.
 """
 
-from raftlog.chaos.checking.histories import (
+from raftlog.ops.chaos.checking.histories import (
     ANOMALIES,
     OPERATIONS,
     Anomaly,

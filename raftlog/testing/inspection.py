@@ -20,19 +20,8 @@ from collections.abc import (
 )
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.broker.replication.partitions.read_types import (
-    EARLIEST_LOCAL_TIMESTAMP_MS,
-    EARLIEST_TIMESTAMP_MS,
-    LATEST_TIMESTAMP_MS,
-    Fetched,
-    FetchLimits,
-    FetchTarget,
-    Isolation,
-)
-from raftlog.core.coordinators.keys import partition_of
-from raftlog.core.sharing.records_in_flight import RecordState
-from raftlog.environment import in_memory
-from raftlog.errors import (
+from raftlog.base.environment import in_memory
+from raftlog.base.errors import (
     CoordinatorLoadInProgress,
     GroupIdNotFound,
     NotCoordinator,
@@ -42,7 +31,7 @@ from raftlog.errors import (
     UnknownTopicOrPartition,
     error_for,
 )
-from raftlog.ids import (
+from raftlog.base.ids import (
     BROKERS_TOPICS,
     GROUP_METADATA_TOPIC,
     GroupId,
@@ -52,15 +41,26 @@ from raftlog.ids import (
     TopicPartition,
     is_waiting_topic,
 )
-from raftlog.protocol.batches import BatchHeader, decode_batch, iterate_batches
+from raftlog.base.protocol.batches import BatchHeader, decode_batch, iterate_batches
+from raftlog.node.broker.replication.partitions.read_types import (
+    EARLIEST_LOCAL_TIMESTAMP_MS,
+    EARLIEST_TIMESTAMP_MS,
+    LATEST_TIMESTAMP_MS,
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    Isolation,
+)
+from raftlog.node.core.coordinators.keys import partition_of
+from raftlog.node.core.sharing.records_in_flight import RecordState
 
 if TYPE_CHECKING:
-    from raftlog.broker.coordinators.transactions import TransactionCoordinators
-    from raftlog.core.coordinators.groups.shard import GroupShard
-    from raftlog.core.coordinators.transactions.transaction import Transaction
-    from raftlog.core.metadata.image import MetadataImage, Topic
-    from raftlog.server.broker_role import BrokerRole
-    from raftlog.server.node import Node
+    from raftlog.node.broker.coordinators.transactions import TransactionCoordinators
+    from raftlog.node.core.coordinators.groups.shard import GroupShard
+    from raftlog.node.core.coordinators.transactions.transaction import Transaction
+    from raftlog.node.core.metadata.image import MetadataImage, Topic
+    from raftlog.node.server.broker_role import BrokerRole
+    from raftlog.node.server.node import Node
 
 READ_BYTES: Final = 256 * 1024  # One read. Between two reads, the nodes can do their work.
 LEADER_WAIT_MS: Final = 30_000
@@ -211,8 +211,8 @@ class Inspector:
     async def lag(self, group: GroupId) -> int:
         """Add up `lags`, except where an ordered worker waits. Raises GroupIdNotFound."""
         # Simulations import this module, and must not depend on the tools.
-        from raftlog.admin.group_lag import waiting_records
-        from raftlog.admin.queries.groups import Commit
+        from raftlog.clients.admin.group_lag import waiting_records
+        from raftlog.clients.admin.queries.groups import Commit
 
         lags = await self.lags(group)
         shard = await self._shard(group)

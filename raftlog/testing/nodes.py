@@ -8,20 +8,20 @@ import random
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from raftlog.background import BackgroundTasks, cancel_and_wait
-from raftlog.config.kafka_defaults import KAFKA_BEHAVIOUR
-from raftlog.config.loading import load
-from raftlog.config.node import Settings
-from raftlog.config.types import text_of
-from raftlog.environment import Environment, Files
-from raftlog.errors import RaftlogError
-from raftlog.ids import NodeId
-from raftlog.server.node import Node
+from raftlog.base.background import BackgroundTasks, cancel_and_wait
+from raftlog.base.config.kafka_defaults import KAFKA_BEHAVIOUR
+from raftlog.base.config.loading import load
+from raftlog.base.config.node import Settings
+from raftlog.base.config.types import text_of
+from raftlog.base.environment import Environment, Files
+from raftlog.base.errors import RaftlogError
+from raftlog.base.ids import NodeId
+from raftlog.base.text.lists import join_list
+from raftlog.node.server.node import Node
 from raftlog.testing.clock import AdvancedClock, date_new_records
 from raftlog.testing.faults.faults import Faults
 from raftlog.testing.host.crashable_node import CrashableEnvironment
 from raftlog.testing.host.ports import ReservedPorts, role_settings
-from raftlog.text.lists import join_list
 
 VOTERS_MAX: Final = 5  # Further nodes are brokers only.
 READY_TIMEOUT_MS: Final = 120_000

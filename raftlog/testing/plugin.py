@@ -70,9 +70,9 @@ def raftlog_default_cluster(raftlog_cluster: Cluster) -> Iterator[Cluster]:
     This includes an `Admin` that exists already. Workers skip their pauses and delays. With
     `until_empty`, they raise the error of a handler that keeps failing.
     """
-    from raftlog.admin.connected import redirect_default_clients
-    from raftlog.client import default_cluster
-    from raftlog.workers.delays import SKIP_VARIABLE
+    from raftlog.clients.admin.connected import redirect_default_clients
+    from raftlog.clients.client import default_cluster
+    from raftlog.pipelines.workers.delays import SKIP_VARIABLE
 
     try:
         with pytest.MonkeyPatch.context() as patch:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 from contextlib import AsyncExitStack
 
-from raftlog.extras import needed_for, require
+from raftlog.base.extras import needed_for, require
 from raftlog.testing.host.running import RunningCluster
 
 
@@ -28,7 +28,7 @@ class ClusterRegistry:
         """
         require("the schema registry", extra="registry")
         with needed_for("the schema registry", extra="registry"):
-            from raftlog.registry.serving import serving
+            from raftlog.clients.registry.serving import serving
         with self._start_lock:
             if not self._url:
                 self._url = self._cluster.call(

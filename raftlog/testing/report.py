@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
-from raftlog.errors import ApiError
-from raftlog.ids import BROKERS_TOPICS, NodeId, TopicPartition
+from raftlog.base.errors import ApiError
+from raftlog.base.ids import BROKERS_TOPICS, NodeId, TopicPartition
 from raftlog.testing.inspection import Inspector, Record
 
 if TYPE_CHECKING:
-    from raftlog.server.node import Node
+    from raftlog.node.server.node import Node
 
 TOPICS_MAX: Final = 5
 RECORDS_MAX: Final = 5  # Per topic.

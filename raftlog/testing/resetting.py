@@ -17,28 +17,28 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raftlog.client.topic_changes import TopicChanges
-from raftlog.config.node import Settings
-from raftlog.controller.decisions import Decide
-from raftlog.core.coordinators.transactions.transaction import Producer, State
-from raftlog.core.decision import Decision
-from raftlog.core.metadata import records as r
-from raftlog.core.metadata.features import MIN_ISR_CONFIG
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import ApiError, NotController
-from raftlog.ids import (
+from raftlog.base.config.node import Settings
+from raftlog.base.errors import ApiError, NotController
+from raftlog.base.ids import (
     CLAIM_CONFIG_PREFIX,
     METADATA_TOPIC,
     REMOTE_METADATA_TOPIC,
     TRANSACTION_STATE_TOPIC,
     ProducerId,
 )
+from raftlog.clients.client.topic_changes import TopicChanges
+from raftlog.node.controller.decisions import Decide
+from raftlog.node.core.coordinators.transactions.transaction import Producer, State
+from raftlog.node.core.decision import Decision
+from raftlog.node.core.metadata import records as r
+from raftlog.node.core.metadata.features import MIN_ISR_CONFIG
+from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.testing.inspection import OwnedTransaction, transactions
 
 if TYPE_CHECKING:
-    from raftlog.core.coordinators.shard import Outcome, TurnContext
-    from raftlog.core.coordinators.transactions.shard import TransactionShard
-    from raftlog.server.node import Node
+    from raftlog.node.core.coordinators.shard import Outcome, TurnContext
+    from raftlog.node.core.coordinators.transactions.shard import TransactionShard
+    from raftlog.node.server.node import Node
 
 METADATA_TIMEOUT_MS: Final = 60_000
 RETRY_PAUSE_MS: Final = 1

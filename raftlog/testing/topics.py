@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final
 
-from raftlog.errors import ErrorCode, RequestTimedOut, error_for
-from raftlog.protocol.apis import ApiKey
-from raftlog.server.node import Node
+from raftlog.base.errors import ErrorCode, RequestTimedOut, error_for
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.server.node import Node
 from raftlog.testing.transcripts.recording import Recorder
 
 CREATE_TIMEOUT_MS: Final = 90_000

@@ -31,12 +31,12 @@ from benchmarks.aged_data import (
 from benchmarks.aged_probes import TIMEOUT_S, Probe
 from benchmarks.cluster import MEBIBYTE, Measure, print_measures
 from benchmarks.holds import Holds, WatchedCluster
-from raftlog.client.errors import ClientError
-from raftlog.controller.leadership import STABLE_MS
-from raftlog.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC
-from raftlog.local.processes import stop_processes
-from raftlog.protocol.apis import ApiKey
-from raftlog.system import descriptors
+from raftlog.base.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.system import descriptors
+from raftlog.clients.children.processes import stop_processes
+from raftlog.clients.client.errors import ClientError
+from raftlog.node.controller.leadership import STABLE_MS
 
 PREFERRED: Final = 0
 TOPICS: Final = (GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TOPIC)

@@ -21,51 +21,51 @@ from typing import Final
 
 from clusters.local_cluster import LocalCluster
 
-from raftlog.core.coordinators.groups.classic.records import GroupKey, GroupValue
-from raftlog.core.coordinators.groups.codec import encode_key, encode_value
-from raftlog.core.coordinators.groups.records import OffsetKey, OffsetValue
-from raftlog.core.coordinators.keys import partition_of
-from raftlog.core.coordinators.transactions import records as transaction_records
-from raftlog.core.coordinators.transactions.transaction import State, Transaction
-from raftlog.core.log.epochs import EpochCache
-from raftlog.core.log.producers import ProducerStates
-from raftlog.core.metadata import records as r
-from raftlog.core.metadata.features import SUPPORTED_FEATURES, bootstrap_records
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.metadata.replay import apply_batch
-from raftlog.ids import (
+from raftlog.base.ids import (
     GROUP_METADATA_TOPIC,
     METADATA_TOPIC,
     TRANSACTION_STATE_TOPIC,
     TopicId,
     TopicPartition,
 )
-from raftlog.local.files.node_files import DATA_DIRECTORY
-from raftlog.protocol.batches import (
+from raftlog.base.protocol.batches import (
     Record,
     encode_batch,
     iterate_headers,
     iterate_records,
     parse_header,
 )
-from raftlog.quorum.disk.journal import KIND_NO_OP, Journal, propose_command
-from raftlog.quorum.disk.snapshots import SUFFIX, encode_snapshot
-from raftlog.quorum.own_snapshots import EARLY_BYTES_MIN
-from raftlog.quorum.states import SnapshotId
-from raftlog.quorum.voter_set import VoterSet
-from raftlog.slices import at_once
-from raftlog.storage.disk.files import OsFiles
-from raftlog.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
-from raftlog.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
-from raftlog.storage.segments.markers import end_marker
-from raftlog.storage.segments.segment_files import (
+from raftlog.base.slices import at_once
+from raftlog.node.core.coordinators.groups.classic.records import GroupKey, GroupValue
+from raftlog.node.core.coordinators.groups.codec import encode_key, encode_value
+from raftlog.node.core.coordinators.groups.records import OffsetKey, OffsetValue
+from raftlog.node.core.coordinators.keys import partition_of
+from raftlog.node.core.coordinators.transactions import records as transaction_records
+from raftlog.node.core.coordinators.transactions.transaction import State, Transaction
+from raftlog.node.core.log.epochs import EpochCache
+from raftlog.node.core.log.producers import ProducerStates
+from raftlog.node.core.metadata import records as r
+from raftlog.node.core.metadata.features import SUPPORTED_FEATURES, bootstrap_records
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.replay import apply_batch
+from raftlog.node.quorum.disk.journal import KIND_NO_OP, Journal, propose_command
+from raftlog.node.quorum.disk.snapshots import SUFFIX, encode_snapshot
+from raftlog.node.quorum.own_snapshots import EARLY_BYTES_MIN
+from raftlog.node.quorum.states import SnapshotId
+from raftlog.node.quorum.voter_set import VoterSet
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.node.storage.log.producer_snapshots import SNAPSHOT_SUFFIX
+from raftlog.node.storage.segments.indexes import AbortedIndex, OffsetIndex, TimeIndex
+from raftlog.node.storage.segments.markers import end_marker
+from raftlog.node.storage.segments.segment_files import (
     ABORTED_INDEX_SUFFIX,
     INDEX_SUFFIX,
     LOG_SUFFIX,
     TIME_INDEX_SUFFIX,
     file_name,
 )
-from raftlog.storage.side_files import checkpoints
+from raftlog.node.storage.side_files import checkpoints
+from raftlog.ops.local.files.node_files import DATA_DIRECTORY
 
 TOPIC: Final = "events"
 TOPIC_IDS: Final = {

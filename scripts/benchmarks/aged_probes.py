@@ -8,10 +8,10 @@ from typing import Any, Final
 
 from clusters.local_cluster import METADATA, POLL_S, LocalCluster, Node, NodeEnded
 
-from raftlog.client.errors import ClientError
-from raftlog.client.wire import WireClient
-from raftlog.ids import GROUP_METADATA_TOPIC
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.ids import GROUP_METADATA_TOPIC
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.wire import WireClient
 
 TIMEOUT_S: Final = 300.0
 # A pause is this many times as long as the CPU time of the question before it.

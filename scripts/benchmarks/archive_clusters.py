@@ -23,9 +23,9 @@ from benchmarks.client import CORRELATION_ID_AT, SAMPLE_TIMEOUT_S, admin_of, pip
 from benchmarks.holds import LOGGED_MS_MIN, Holds
 from benchmarks.load import error_at, produce_frame
 from benchmarks.measures import Measure
-from raftlog.client.errors import ClientError
-from raftlog.local.files.node_files import DATA_DIRECTORY
-from raftlog.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.clients.client.errors import ClientError
+from raftlog.ops.local.files.node_files import DATA_DIRECTORY
 
 RECORD_BYTES: Final = 1000
 BATCH_RECORDS: Final = 16  # About 16 KiB, the default of Java's producer.

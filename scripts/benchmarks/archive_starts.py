@@ -16,13 +16,13 @@ from benchmarks.client import admin_of
 from benchmarks.holds import Holds, WatchedCluster
 from benchmarks.measures import MEBIBYTE
 from benchmarks.shared import pids_of
-from raftlog.client.errors import ClientError
-from raftlog.core.archive import records
-from raftlog.core.archive.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY
-from raftlog.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
-from raftlog.ids import REMOTE_METADATA_TOPIC, parse_uuid
-from raftlog.local.files.node_files import DATA_DIRECTORY
-from raftlog.protocol.batches import Record, encode_batch
+from raftlog.base.ids import REMOTE_METADATA_TOPIC, parse_uuid
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.clients.client.errors import ClientError
+from raftlog.node.core.archive import records
+from raftlog.node.core.archive.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY
+from raftlog.node.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
+from raftlog.ops.local.files.node_files import DATA_DIRECTORY
 
 TOPIC: Final = "orders"
 PARTITIONS: Final = 100

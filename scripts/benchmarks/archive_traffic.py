@@ -40,9 +40,9 @@ from benchmarks.load import Target, drive
 from benchmarks.measures import MEBIBYTE
 from benchmarks.reading import FETCH_BYTES, connect, fetch, fetch_frame
 from benchmarks.shared import pids_of
-from raftlog.client.errors import ClientError
-from raftlog.local.files.node_files import DATA_DIRECTORY, edit_properties
-from raftlog.local.ports import free_ports
+from raftlog.clients.client.errors import ClientError
+from raftlog.ops.local.files.node_files import DATA_DIRECTORY, edit_properties
+from raftlog.ops.local.ports import free_ports
 
 DELAY_S: Final = 0.05
 JVM_WARM_UP_RUNS: Final = 2

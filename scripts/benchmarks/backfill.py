@@ -27,11 +27,11 @@ from benchmarks.measures import Measure
 from benchmarks.postgres_setup import running
 from benchmarks.shared import ONE_NODE, SETTINGS
 from raftlog import Admin
-from raftlog.jobs.sink.stores.delta import DeltaStore
-from raftlog.jobs.sink.stores.iceberg import IcebergStore
-from raftlog.jobs.sink.stores.store import LakeStore, Replacement
-from raftlog.local.processes import raftlog_command
-from raftlog.tables.client import TableClient
+from raftlog.clients.children.processes import raftlog_command
+from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore
+from raftlog.pipelines.jobs.sink.stores.iceberg import IcebergStore
+from raftlog.pipelines.jobs.sink.stores.store import LakeStore, Replacement
+from raftlog.pipelines.tables.client import TableClient
 
 STORES: Final = {"delta": DeltaStore, "iceberg": IcebergStore}
 TOPIC: Final = "shop.public.orders"

@@ -26,10 +26,10 @@ from benchmarks.disk import DAY_S, WARM_UP_WRITES
 from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.results import this_machine
 from raftlog import Admin
-from raftlog.client.errors import ClientError
-from raftlog.client.wire import WireClient
-from raftlog.local.processes import raftlog_command, start_process, stop_processes
-from raftlog.storage.journal.layout import FOLDER
+from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.wire import WireClient
+from raftlog.node.storage.journal.layout import FOLDER
 
 TOPIC: Final = "clicks"
 MEMORY_MIB_MAX: Final = 600

@@ -31,15 +31,15 @@ from confluent_kafka import (
 from benchmarks.cluster import measure_and_print
 from benchmarks.measures import Measure
 from raftlog import Admin
-from raftlog.client.errors import ClientError
-from raftlog.config.flushing import FLUSH
-from raftlog.ids import new_kafka_id
-from raftlog.local.files.durability import NEVER
-from raftlog.local.nodes.new_node import prepare_node
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command, start_process, stop_processes
-from raftlog.system.processes import Process
-from raftlog.text.display import counted
+from raftlog.base.config.flushing import FLUSH
+from raftlog.base.ids import new_kafka_id
+from raftlog.base.system.processes import Process
+from raftlog.base.text.display import counted
+from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
+from raftlog.clients.client.errors import ClientError
+from raftlog.ops.local.files.durability import NEVER
+from raftlog.ops.local.nodes.new_node import prepare_node
+from raftlog.ops.local.ports import free_ports
 
 MACHINES: Final = (1, 2, 3)
 PARTITIONS: Final = 6

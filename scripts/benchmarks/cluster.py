@@ -45,9 +45,9 @@ from benchmarks.comparing import (
 from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.partitions import many_partitions, more_partitions
 from benchmarks.shared import pids_of, shared_clusters, stop_shared
-from raftlog.client.errors import ClientError
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import kill_processes
+from raftlog.clients.children.processes import kill_processes
+from raftlog.clients.client.errors import ClientError
+from raftlog.ops.local.ports import free_ports
 
 AUTHORIZER: Final = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",

@@ -36,9 +36,9 @@ from benchmarks.cluster import Measure
 from benchmarks.reading import FETCH_BYTES, connect, fetch, fetch_frame, worker_pool
 from benchmarks.shared import pids_of, shared_clusters
 from benchmarks.warming import JVM_LONG_S_MIN, warm_up
-from raftlog.client.errors import ClientError
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import encode_request
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import encode_request
+from raftlog.clients.client.errors import ClientError
 
 SIZE_VARIABLE: Final = "BENCH_COLD_MB"  # Replaces COLD_MB.
 COLD_MB: Final = 10_000

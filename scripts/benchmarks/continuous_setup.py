@@ -20,12 +20,12 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Message, Producer, Topic
 
 from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
 from benchmarks.measures import MEBIBYTE
-from raftlog.admin.queries.groups import commits_of
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.jobs.query.options import group_of
-from raftlog.local.processes import kill_processes, raftlog_command, start_process
+from raftlog.clients.admin.queries.groups import commits_of
+from raftlog.clients.children.processes import kill_processes, raftlog_command, start_process
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.pipelines.jobs.query.options import group_of
 
 RAFTLOG: Final = "raftlog"
 QUIX: Final = "Quix Streams"

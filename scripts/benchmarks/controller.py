@@ -21,18 +21,18 @@ from clusters.local_cluster import LocalCluster, Node, cpu_s, memory_bytes
 from benchmarks.cluster import measure_and_print
 from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.simulated_brokers import Fleet, until
-from raftlog.client.errors import ClientError
-from raftlog.errors import RaftlogError
-from raftlog.local.files.node_files import (
+from raftlog.base.errors import RaftlogError
+from raftlog.base.system.loops import new_fast_loop
+from raftlog.clients.children.processes import kill_processes, start_process
+from raftlog.clients.client.errors import ClientError
+from raftlog.node.server.run import GC_THRESHOLDS
+from raftlog.ops.local.files.node_files import (
     DATA_DIRECTORY,
     found_cluster_id,
     node_settings,
     read_properties,
 )
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import kill_processes, start_process
-from raftlog.server.run import GC_THRESHOLDS
-from raftlog.system.loops import new_fast_loop
+from raftlog.ops.local.ports import free_ports
 
 PER_MACHINE: Final = 16
 MACHINES_MIN: Final = 4

@@ -24,16 +24,16 @@ from confluent_kafka import Consumer, KafkaError, TopicPartition
 from benchmarks import fault_clients
 from benchmarks.fault_clients import ROUND_RECORDS
 from benchmarks.fault_history import History, Period
-from raftlog.admin.queries.history import HistoryReader
-from raftlog.admin.queries.quorum import describe_quorum
-from raftlog.chaos.namespaces import address_of
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.client.wire import WireClient
-from raftlog.local.processes import kill_processes, start_process
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.history import Kind
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.history import Kind
+from raftlog.clients.admin.queries.history import HistoryReader
+from raftlog.clients.admin.queries.quorum import describe_quorum
+from raftlog.clients.children.processes import kill_processes, start_process
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.clients.client.wire import WireClient
+from raftlog.ops.chaos.namespaces import address_of
 
 REPLICAS: Final = 3
 SETUP_S_MAX: Final = 180

@@ -21,10 +21,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, cast
 
-from raftlog.local.ports import HOST, free_ports
-from raftlog.protocol.produce import ProducedPartition, encode_produce_response
-from raftlog.system import page_cache
-from raftlog.system.loops import new_fast_loop
+from raftlog.base.protocol.produce import ProducedPartition, encode_produce_response
+from raftlog.base.system import page_cache
+from raftlog.base.system.loops import new_fast_loop
+from raftlog.ops.local.ports import HOST, free_ports
 
 HEAD_BYTES: Final = 64  # The response to a fetch has these before its records.
 

@@ -32,18 +32,18 @@ from benchmarks.comparing import ROUND_S, Comparison, Kinds, in_turns, warm
 from benchmarks.measures import Measure
 from benchmarks.shared import shared_clusters
 from benchmarks.warming import JVM_LONG_S_MIN
-from raftlog.admin.moves.placement import plan_moves
-from raftlog.admin.moving import MoveAdmin
-from raftlog.admin.queries.cluster import is_running
-from raftlog.admin.queries.log_dirs import directories_of, move_to_directories
-from raftlog.admin.queries.quorum import add_voter, remove_voter
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
-from raftlog.local.files.node_files import DATA_DIRECTORY, found_cluster_id, read_properties
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import stop_processes
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.moves.placement import plan_moves
+from raftlog.clients.admin.moving import MoveAdmin
+from raftlog.clients.admin.queries.cluster import is_running
+from raftlog.clients.admin.queries.log_dirs import directories_of, move_to_directories
+from raftlog.clients.admin.queries.quorum import add_voter, remove_voter
+from raftlog.clients.children.processes import stop_processes
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.ops.local.files.node_files import DATA_DIRECTORY, found_cluster_id, read_properties
+from raftlog.ops.local.ports import free_ports
 
 TOPIC: Final = "busy"
 PARTITIONS: Final = 12

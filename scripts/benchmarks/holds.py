@@ -21,7 +21,10 @@ TARGET: Final = "< 20 ms"
 # times. So a timer, which can't run during a hold, tells it that the loop turns.
 _PROGRAM: Final = f"""
 import runpy, time
-from raftlog.server.metrics import loop_watch
+try:
+    from raftlog.node.server.metrics import loop_watch
+except ImportError:  # `--commit` may name one from before this folder.
+    from raftlog.server.metrics import loop_watch
 
 class Watch(loop_watch.LoopWatch):
     def __enter__(self):

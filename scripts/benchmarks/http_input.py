@@ -38,8 +38,8 @@ from benchmarks.http_yardsticks import PATH, TOPIC
 from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.shared import pids_of
 from raftlog import ClientError
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command, start_process, stop_processes
+from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
+from raftlog.ops.local.ports import free_ports
 
 RECIPE_COMMIT: Final = "cb729b94"  # Release 0.5.0.
 CONNECTIONS: Final = 32

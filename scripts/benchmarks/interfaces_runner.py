@@ -19,8 +19,8 @@ from benchmarks.http_input import serving
 from benchmarks.interfaces_cases import Side
 from benchmarks.interfaces_data import CONVERSIONS, LIMIT, NARROW, Shape, write_lines
 from raftlog import Admin
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command
+from raftlog.clients.children.processes import raftlog_command
+from raftlog.ops.local.ports import free_ports
 
 PROGRAM: Final = (sys.executable, "-P", interfaces_programs.__file__)
 

@@ -17,12 +17,12 @@ from clusters.local_cluster import HOST, Node, cpu_s, running_cluster, wait_unti
 
 from benchmarks.cluster import Measure, measure_and_print
 from benchmarks.holds import TARGET, Holds, WatchedCluster
-from raftlog.client.wire import check
-from raftlog.errors import ErrorCode
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.consumer_protocol import encode_assignment
-from raftlog.protocol.messages import Fields, decode_response, encode_request
-from raftlog.system import descriptors
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.consumer_protocol import encode_assignment
+from raftlog.base.protocol.messages import Fields, decode_response, encode_request
+from raftlog.base.system import descriptors
+from raftlog.clients.client.wire import check
 
 TOPIC: Final = "joined"
 CONSUMERS: Final = 1000  # The topic has as many partitions.

@@ -22,9 +22,9 @@ from clusters.local_cluster import cpu_s
 from clusters.separate_machines import ALL_KINDS
 
 from benchmarks.fault_trial import Fault, Scene, both_ways
-from raftlog.chaos.links import CLIENTS, CLIENTS_NODE, Slowness
-from raftlog.chaos.starvation import RUN_S, Starvation
-from raftlog.local.processes import kill_processes, start_process
+from raftlog.clients.children.processes import kill_processes, start_process
+from raftlog.ops.chaos.links import CLIENTS, CLIENTS_NODE, Slowness
+from raftlog.ops.chaos.starvation import RUN_S, Starvation
 
 FLUSH_MS: Final = 300
 PACKET_BYTES_MAX: Final = 1200

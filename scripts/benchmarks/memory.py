@@ -26,8 +26,8 @@ from clusters.memory_limit import memory_limit
 from benchmarks.measures import MEBIBYTE
 from benchmarks.memory_node import PORT_COUNT, Plan, Result
 from benchmarks.memory_rows import ROWS
-from raftlog.client.errors import ClientError
-from raftlog.system import descriptors
+from raftlog.base.system import descriptors
+from raftlog.clients.client.errors import ClientError
 
 LIMIT_MIB: Final = 256
 WORKING_TREE: Final = "tree"

@@ -20,12 +20,12 @@ from benchmarks.client import CLIENT_ID
 from benchmarks.load import error_at, produce_frame
 from benchmarks.measures import MEBIBYTE
 from benchmarks.memory_node import PARTITIONS, TOPIC, LimitedCluster
-from raftlog.client.errors import ClientError
-from raftlog.client.wire import WireClient, check
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.compression import Compression
-from raftlog.protocol.messages import encode_request
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.compression import Compression
+from raftlog.base.protocol.messages import encode_request
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.wire import WireClient, check
 
 # A client that gets nothing for so long has starved. It is librdkafka's socket.timeout.ms.
 PATIENCE_S: Final = 60

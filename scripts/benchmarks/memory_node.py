@@ -18,10 +18,10 @@ from clusters.memory_limit import memory_limit
 from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
 from benchmarks.holds import Holds, WatchedCluster
 from benchmarks.measures import MEBIBYTE
-from raftlog.local.files.node_files import AUTHORITY_FILE, CERTIFICATE_FILE
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import kill_processes
-from raftlog.local.security.authority import Authority
+from raftlog.clients.children.processes import kill_processes
+from raftlog.ops.local.files.node_files import AUTHORITY_FILE, CERTIFICATE_FILE
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.security.authority import Authority
 
 TOPIC: Final = "events"
 PARTITIONS: Final = 100

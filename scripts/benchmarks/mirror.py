@@ -30,11 +30,11 @@ from benchmarks.mirror_setup import (
     fetch_mirrormaker,
     running_site,
 )
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
-from raftlog.records.batch_fetcher.fetcher import Fetcher
-from raftlog.records.batch_fetcher.unpacking import Batches
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.clients.records.batch_fetcher.fetcher import Fetcher
+from raftlog.clients.records.batch_fetcher.unpacking import Batches
 
 MANY_PARTITIONS: Final = 1000
 LAG_RECORDS_PER_S: Final = 1000

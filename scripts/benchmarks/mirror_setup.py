@@ -21,15 +21,15 @@ from benchmarks.client import SAMPLE_TIMEOUT_S
 from benchmarks.delayed_link import delayed_link
 from benchmarks.shared import SETTINGS
 from raftlog import Admin
-from raftlog.admin.queries.offsets import OffsetAt, list_offsets
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.client.lookups import LATEST
-from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
-from raftlog.local.files.node_files import edit_properties, read_properties, write_properties
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import kill_processes, raftlog_command, start_process
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.queries.offsets import OffsetAt, list_offsets
+from raftlog.clients.children.processes import kill_processes, raftlog_command, start_process
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.lookups import LATEST
+from raftlog.clients.client.session import Session
+from raftlog.ops.local.files.node_files import edit_properties, read_properties, write_properties
+from raftlog.ops.local.ports import free_ports
 
 RECORD_BYTES: Final = 300
 # That fills 16 KiB, the default size of a batch in Kafka's producer.

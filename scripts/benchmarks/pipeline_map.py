@@ -17,14 +17,14 @@ import psutil
 from playwright.sync_api import Page, sync_playwright
 
 from raftlog import Admin, Record
-from raftlog.admin.queries.groups import commit_offsets
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.ids import SINK_MARK, SQL_MARK, TopicPartition
-from raftlog.local.processes import raftlog_command
-from raftlog.pipeline.links import Link
-from raftlog.pipeline.reports import JobStatus
-from raftlog.pipeline.status import StatusWriter
+from raftlog.base.ids import SINK_MARK, SQL_MARK, TopicPartition
+from raftlog.clients.admin.queries.groups import commit_offsets
+from raftlog.clients.children.processes import raftlog_command
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.pipelines.pipeline.links import Link
+from raftlog.pipelines.pipeline.reports import JobStatus
+from raftlog.pipelines.pipeline.status import StatusWriter
 from raftlog.testing import Cluster
 
 TABLES = [f"shop.public.t{number}" for number in range(200)]

@@ -12,7 +12,7 @@ from confluent_kafka import Consumer, TopicPartition
 
 from benchmarks.measures import Measure
 from benchmarks.postgres_setup import Program, Shop
-from raftlog.local.processes import raftlog_command
+from raftlog.clients.children.processes import raftlog_command
 
 CUSTOMERS: Final = """
 CREATE TABLE customers (id int PRIMARY KEY, name text);

@@ -13,8 +13,8 @@ from clusters.local_cluster import cpu_s
 
 from benchmarks.measures import Measure
 from benchmarks.postgres_setup import DATABASE, Program, Shop
-from raftlog.jobs.sink.patterns.pattern_sink import THREAD_COUNT
-from raftlog.local.processes import raftlog_command
+from raftlog.clients.children.processes import raftlog_command
+from raftlog.pipelines.jobs.sink.patterns.pattern_sink import THREAD_COUNT
 
 TABLE_COUNT: Final = 200  # With `orders` and `marks`, which each shop has.
 OTHER_TABLES: Final = [f"other{number:03}" for number in range(TABLE_COUNT - 2)]

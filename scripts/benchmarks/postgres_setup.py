@@ -19,8 +19,8 @@ from clusters.postgres_server import PostgresServer
 from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
 from benchmarks.measures import MEBIBYTE
-from raftlog.client.errors import ClientError
-from raftlog.local.processes import kill_processes, raftlog_command, start_process
+from raftlog.clients.children.processes import kill_processes, raftlog_command, start_process
+from raftlog.clients.client.errors import ClientError
 
 DATABASE: Final = "shop"
 POLL_S: Final = 0.02

@@ -34,8 +34,8 @@ from benchmarks.cluster import measure_and_print
 from benchmarks.measures import Measure
 from benchmarks.shared import ONE_NODE, pids_of
 from benchmarks.sharing import produce
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import start_process, stop_processes
+from raftlog.clients.children.processes import start_process, stop_processes
+from raftlog.ops.local.ports import free_ports
 
 AT_A_TIME: Final = 32
 WAITING: Final = 1_000

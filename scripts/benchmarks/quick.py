@@ -25,12 +25,12 @@ from clusters.local_cluster import Node, wait_until
 from raftlog_cli.terminal.output import print_table
 
 from benchmarks.requests import Client, Requests, batch_records, exchange
-from raftlog.client.errors import ClientError
+from raftlog.clients.client.errors import ClientError
 
 TREE: Final = Path(__file__).resolve().parents[2]
 # The harness is that of the tree that is measured, so it fits the package. Older commits have it
 # in the second folder.
-HARNESSES: Final = ("tests/broker", "tests/unit/broker")
+HARNESSES: Final = ("tests/node/broker", "tests/unit/broker")
 SEGMENT_SETTING: Final = "log.segment.bytes=1073741824"  # The default. The harness has 1 MiB.
 WARM_UP_ROUNDS: Final = 5
 START_TIMEOUT_S: Final = 300.0

@@ -23,14 +23,14 @@ from benchmarks.aged_data import Batch, History, encode
 from benchmarks.cluster import measure_and_print
 from benchmarks.measures import MEBIBYTE, Measure
 from raftlog import Admin
-from raftlog.client import lookups
-from raftlog.client.errors import ClientError
-from raftlog.ids import TopicPartition, parse_uuid
-from raftlog.local.files.node_files import DATA_DIRECTORY
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.control_records import encode_end_marker
-from raftlog.storage.side_files import checkpoints
+from raftlog.base.ids import TopicPartition, parse_uuid
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.control_records import encode_end_marker
+from raftlog.clients.client import lookups
+from raftlog.clients.client.errors import ClientError
+from raftlog.node.storage.side_files import checkpoints
+from raftlog.ops.local.files.node_files import DATA_DIRECTORY
 
 OVERHEAD_BYTES: Final = 100  # For the headers of a batch, its key, and its share of a marker.
 FETCH_BYTES: Final = 64 * 1024

@@ -32,12 +32,12 @@ from benchmarks.floor import running_floor
 from benchmarks.requests import add_rows, compiled_kinds
 from benchmarks.shared import pids_of, shared_clusters
 from benchmarks.warming import warm_up
-from raftlog.client.errors import ClientError
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import iterate_headers
-from raftlog.protocol.messages import decode_response, encode_request
-from raftlog.system.sockets import CAN_SEND_FILES
-from raftlog.text.display import counted
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import iterate_headers
+from raftlog.base.protocol.messages import decode_response, encode_request
+from raftlog.base.system.sockets import CAN_SEND_FILES
+from raftlog.base.text.display import counted
+from raftlog.clients.client.errors import ClientError
 
 VERSION: Final = 11  # The last one that is not flexible.
 FETCH_BYTES: Final = 2**20

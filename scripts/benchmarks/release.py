@@ -32,11 +32,11 @@ from benchmarks.release_page import FAILOVER, KAFKA_FLUSHING, NAMES, NODES, writ
 from benchmarks.results import Result, load, save, this_machine
 from benchmarks.shared import delete_topics
 from benchmarks.warming import LIMIT_VARIABLE
-from raftlog import compiled
-from raftlog.client.errors import ClientError
+from raftlog.base import compiled
+from raftlog.base.version import find_commit, release_text
+from raftlog.clients.children.processes import kill_processes
+from raftlog.clients.client.errors import ClientError
 from raftlog.compile import CompileError
-from raftlog.local.processes import kill_processes
-from raftlog.version import find_commit, release_text
 
 SAVED: Final = Path("build/benchmarks.json")
 JVM_WARM_UP_S: Final = 180.0

@@ -17,7 +17,7 @@ from benchmarks.comparing import repeated
 from benchmarks.load import Target, drive
 from benchmarks.replication import RECORDS_PER_S, Clients, create_topics
 from benchmarks.requests import SHAPES, Loaded, Shape, described, idempotent
-from raftlog.config.flushing import FLUSH, FLUSH_NEVER
+from raftlog.base.config.flushing import FLUSH, FLUSH_NEVER
 
 LARGE_TOPIC: Final = "large"
 LARGE_PARTITIONS: Final = 6

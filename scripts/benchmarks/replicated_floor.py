@@ -25,12 +25,12 @@ from pathlib import Path
 from struct import Struct
 from typing import Final, cast
 
-from raftlog.local.ports import HOST, free_ports
-from raftlog.protocol.batches import CRC_START
-from raftlog.protocol.checksum import crc32c
-from raftlog.protocol.produce import ProducedPartition, encode_produce_response
-from raftlog.system.files import sync_data
-from raftlog.system.loops import new_fast_loop
+from raftlog.base.protocol.batches import CRC_START
+from raftlog.base.protocol.checksum import crc32c
+from raftlog.base.protocol.produce import ProducedPartition, encode_produce_response
+from raftlog.base.system.files import sync_data
+from raftlog.base.system.loops import new_fast_loop
+from raftlog.ops.local.ports import HOST, free_ports
 
 TAIL_BYTES: Final = 3  # A produce request has three empty lists of tagged fields after its batch.
 COUNT: Final = Struct(">q")

@@ -24,10 +24,10 @@ from benchmarks.measures import Measure
 from benchmarks.requests import Client, Requests, exchange
 from benchmarks.shared import shared_clusters
 from benchmarks.warming import JVM_LONG_S_MIN, JVM_S_MIN
-from raftlog.client.errors import ClientError
-from raftlog.client.wire import check
-from raftlog.config.node import RACK_AWARE_SELECTOR
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.config.node import RACK_AWARE_SELECTOR
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.wire import check
 
 TOPIC: Final = "replicated"
 RECORDS_PER_S: Final = 1000

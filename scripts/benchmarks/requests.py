@@ -47,11 +47,11 @@ from benchmarks.load import Driven, Target, drive, error_at, produce_frame, prog
 from benchmarks.replicated_floor import running_replicated_floor
 from benchmarks.shared import shared_clusters
 from benchmarks.warming import JVM_LONG_S_MIN, warm_up
-from raftlog.client.errors import ClientError
+from raftlog.base.protocol.batches import CRC_START, Record, encode_batch
+from raftlog.base.protocol.checksum import crc32c
+from raftlog.base.text.display import counted
+from raftlog.clients.client.errors import ClientError
 from raftlog.compile import CompileError
-from raftlog.protocol.batches import CRC_START, Record, encode_batch
-from raftlog.protocol.checksum import crc32c
-from raftlog.text.display import counted
 
 TOPIC: Final = "small"
 SPREAD_TOPIC: Final = "spread"

@@ -17,8 +17,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from raftlog.registry.formats import parse
-from raftlog.registry.formats.compatibility import Level, problems
+from raftlog.clients.registry.formats import parse
+from raftlog.clients.registry.formats.compatibility import Level, problems
 
 Versions = tuple[list[str], dict[str, str]]  # The texts, the oldest first, and their references.
 

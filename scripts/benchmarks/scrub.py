@@ -18,11 +18,11 @@ from benchmarks.cluster import measure_and_print
 from benchmarks.cold_reading import NEW, p99_ms
 from benchmarks.measures import MEBIBYTE, Measure
 from raftlog import Admin
-from raftlog.admin.queries.scrubs import required_report, send_scrub
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.protocol.repair_requests import ScrubAction
+from raftlog.base.protocol.repair_requests import ScrubAction
+from raftlog.clients.admin.queries.scrubs import required_report, send_scrub
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
 
 TOPIC: Final = "scrubbed"
 RECORD_BYTES: Final = 1000

@@ -32,10 +32,10 @@ from benchmarks.cluster import THROUGHPUT_RECORDS
 from benchmarks.comparing import Comparison, Kinds, in_turns, joined, timed, warm
 from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.shared import SECURE_LISTENER, pids_of, shared_clusters
-from raftlog.client.login import ClientLogin
-from raftlog.client.wire import WireClient
-from raftlog.local.files.node_files import AUTHORITY_FILE, listeners_of
-from raftlog.local.security.protection import MECHANISM
+from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.client.wire import WireClient
+from raftlog.ops.local.files.node_files import AUTHORITY_FILE, listeners_of
+from raftlog.ops.local.security.protection import MECHANISM
 
 TOPIC: Final = "bulk"
 USER: Final = "anna"

@@ -12,17 +12,17 @@ from typing import Final
 from clusters.local_cluster import HOST, LocalCluster, wait_until
 
 from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
-from raftlog.local.files.node_files import (
+from raftlog.clients.children.processes import kill_processes
+from raftlog.ops.local.files.node_files import (
     AUTHORITY_FILE,
     CERTIFICATE_FILE,
     edit_properties,
     read_properties,
 )
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import kill_processes
-from raftlog.local.security.authority import Authority
-from raftlog.local.security.client_files import JAAS
-from raftlog.local.security.protection import MECHANISM
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.security.authority import Authority
+from raftlog.ops.local.security.client_files import JAAS
+from raftlog.ops.local.security.protection import MECHANISM
 
 SETTINGS: Final = {
     # By default, the records of a workload would be written to the disk during the next ones.

@@ -26,14 +26,14 @@ from benchmarks.replication import SENT_AT
 from benchmarks.requests import Client
 from benchmarks.shared import pids_of, shared_clusters
 from benchmarks.warming import JVM_LONG_S_MIN
-from raftlog.admin.queries.configs import Resource, alter_configs, parse_changes
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.ids import parse_uuid
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.messages import decode_response, encode_request
-from raftlog.text.display import counted
+from raftlog.base.ids import parse_uuid
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.messages import decode_response, encode_request
+from raftlog.base.text.display import counted
+from raftlog.clients.admin.queries.configs import Resource, alter_configs, parse_changes
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
 
 SHAPES: Final = ((10, 1), (100, 10))  # Workers and partitions.
 BACKLOG: Final = 500_000  # Records that wait for the workers.

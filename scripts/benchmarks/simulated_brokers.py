@@ -18,25 +18,25 @@ from typing import Any, Final
 
 from clusters.local_cluster import HOST
 
-from raftlog.admin.queries.quorum import METADATA_LOG
-from raftlog.broker.cluster.controller_channel import ControllerChannel
-from raftlog.broker.cluster.lifecycle import BrokerLifecycle
-from raftlog.broker.cluster.metadata import MetadataFollower
-from raftlog.broker.cluster.metadata_fetcher import MetadataFetcher
-from raftlog.client.errors import ClientError
-from raftlog.config.node import Endpoint, Settings
-from raftlog.core.metadata.features import LOG_REPORTS_FEATURE, MACHINE_FEATURE_PREFIX
-from raftlog.core.metadata.image import MetadataDelta, MetadataImage
-from raftlog.environment import Buffer, Environment, SystemClock
-from raftlog.ids import NO_BROKER_EPOCH, TopicId
-from raftlog.local.ports import free_ports
-from raftlog.network.listener import OsNetwork
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import iterate_batches
-from raftlog.quorum.membership.controllers import Controllers
-from raftlog.server.features import NODE_FEATURES
-from raftlog.storage.disk.files import OsFiles
+from raftlog.base.config.node import Endpoint, Settings
+from raftlog.base.environment import Buffer, Environment, SystemClock
+from raftlog.base.ids import NO_BROKER_EPOCH, TopicId
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import iterate_batches
+from raftlog.clients.admin.queries.quorum import METADATA_LOG
+from raftlog.clients.client.errors import ClientError
+from raftlog.node.broker.cluster.controller_channel import ControllerChannel
+from raftlog.node.broker.cluster.lifecycle import BrokerLifecycle
+from raftlog.node.broker.cluster.metadata import MetadataFollower
+from raftlog.node.broker.cluster.metadata_fetcher import MetadataFetcher
+from raftlog.node.core.metadata.features import LOG_REPORTS_FEATURE, MACHINE_FEATURE_PREFIX
+from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage
+from raftlog.node.network.listener import OsNetwork
+from raftlog.node.network.peers import PeerConnection
+from raftlog.node.quorum.membership.controllers import Controllers
+from raftlog.node.server.features import NODE_FEATURES
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.ops.local.ports import free_ports
 
 TIMEOUT_MS: Final = 120_000
 POLL_S: Final = 0.01

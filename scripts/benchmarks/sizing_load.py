@@ -37,10 +37,10 @@ from benchmarks.client import (
     one_record,
 )
 from benchmarks.sizing_formula import Measured, Needs, Workload
-from raftlog.client.errors import ClientError
-from raftlog.local.ports import free_ports
-from raftlog.local.security.authority import Authority
-from raftlog.protocol.messages import encode_request
+from raftlog.base.protocol.messages import encode_request
+from raftlog.clients.client.errors import ClientError
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.security.authority import Authority
 
 SETTLE_S: Final = 0.5  # Between the first records and the measurement.
 TICK_S: Final = 0.001  # A producer that lingers gets its records this often.

@@ -27,7 +27,7 @@ from benchmarks.sizing_formula import (
     needs,
     with_enough_brokers,
 )
-from raftlog.text.display import counted
+from raftlog.base.text.display import counted
 
 DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
 PAGE: Final = DOCS / "operating/sizing.md"

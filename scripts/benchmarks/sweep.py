@@ -18,9 +18,9 @@ from typing import Final
 from benchmarks import sweep_cluster, sweep_groups, sweep_topics
 from benchmarks.holds import LOGGED_MS_MIN
 from benchmarks.sweep_node import Cost, Size, SweptNode, swept_node
-from raftlog.client.errors import ClientError
-from raftlog.protocol.apis import api_name
-from raftlog.system import descriptors
+from raftlog.base.protocol.apis import api_name
+from raftlog.base.system import descriptors
+from raftlog.clients.client.errors import ClientError
 
 HOLD_MS_MAX: Final = 25
 GROWTH_MAX: Final = 12  # Of the cost, at ten times the size.

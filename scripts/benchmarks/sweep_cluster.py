@@ -7,11 +7,11 @@ from uuid import UUID, uuid4
 
 from benchmarks.sweep_node import NODE_ID, SweptNode
 from benchmarks.sweep_topics import creation_requests
-from raftlog.errors import ErrorCode
-from raftlog.ids import METADATA_TOPIC
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.messages import Fields, encode_request
-from raftlog.protocol.principals import ANONYMOUS, encode_principal
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import METADATA_TOPIC
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.messages import Fields, encode_request
+from raftlog.base.protocol.principals import ANONYMOUS, encode_principal
 
 OTHER_ID: Final = 2  # A broker that the sweep pretends to be.
 SCRAM_SHA_256: Final = 1

@@ -9,10 +9,10 @@ from typing import Any, Final
 from clusters.local_cluster import wait_until
 
 from benchmarks.sweep_node import TIMEOUT_MS, SweptNode
-from raftlog.errors import ErrorCode
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.consumer_protocol import encode_assignment
-from raftlog.protocol.messages import Fields
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.consumer_protocol import encode_assignment
+from raftlog.base.protocol.messages import Fields
 
 GROUP_KEYS: Final = 0  # The key types of FindCoordinator.
 TRANSACTION_KEYS: Final = 1

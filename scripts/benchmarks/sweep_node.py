@@ -14,13 +14,13 @@ from clusters.local_cluster import HOST, LocalCluster, wait_until
 
 from benchmarks.holds import Holds, WatchedCluster
 from benchmarks.sizing_load import exact_cpu_s
-from raftlog.client.errors import ClientError
-from raftlog.client.wire import WireClient
-from raftlog.config.node import STANDARD_AUTHORIZER
-from raftlog.errors import ErrorCode
-from raftlog.local.ports import free_ports
-from raftlog.protocol.apis import ApiKey, api_name
-from raftlog.protocol.messages import Fields
+from raftlog.base.config.node import STANDARD_AUTHORIZER
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.apis import ApiKey, api_name
+from raftlog.base.protocol.messages import Fields
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.wire import WireClient
+from raftlog.ops.local.ports import free_ports
 
 TIMEOUT_MS: Final = 600_000
 NODE_ID: Final = 1

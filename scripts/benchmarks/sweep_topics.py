@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from benchmarks.sweep_node import TIMEOUT_MS, SweptNode, Topic
-from raftlog.core.metadata.records import RESOURCE_TOPIC
-from raftlog.errors import ErrorCode
-from raftlog.protocol.acls import Operation, ResourceType
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import Fields
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.acls import Operation, ResourceType
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import Fields
+from raftlog.node.core.metadata.records import RESOURCE_TOPIC
 
 MEBIBYTE: Final = 1024 * 1024
 PIPELINED_COUNT: Final = 200

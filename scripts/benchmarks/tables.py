@@ -34,8 +34,8 @@ from flights_demo import flights
 from raftlog_cli.terminal.output import print_table
 
 import raftlog
-from raftlog.client.session import Session
-from raftlog.registry.embedded import EmbeddedRegistry
+from raftlog.clients.client.session import Session
+from raftlog.clients.registry.embedded import EmbeddedRegistry
 
 PARTITIONS: Final = 6
 # Each with its target. The topics have these names.
@@ -107,12 +107,13 @@ def read_table(servers: str, url: str, topic: str, count: int) -> tuple[float, i
 
 def sink_into(form: str, servers: str, url: str, topic: str, count: int) -> tuple[float, int]:
     """Return the rate, and the largest resident memory."""
-    from raftlog.jobs.sink.options import Committed, Options
-    from raftlog.jobs.sink.sink import Sink
-    from raftlog.tables.client import TableClient
+    from raftlog.pipelines.jobs.sink.options import Committed, Options
+    from raftlog.pipelines.jobs.sink.sink import Sink
+    from raftlog.pipelines.tables.client import TableClient
 
     kind = getattr(
-        importlib.import_module(f"raftlog.jobs.sink.stores.{form.lower()}"), f"{form}Store"
+        importlib.import_module(f"raftlog.pipelines.jobs.sink.stores.{form.lower()}"),
+        f"{form}Store",
     )
     commits: list[Committed] = []
     with (

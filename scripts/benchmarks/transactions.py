@@ -20,8 +20,8 @@ from benchmarks.client import RECORD_BYTES, SAMPLE_TIMEOUT_S, first_write, pipel
 from benchmarks.comparing import ROUND_S, Comparison, Kinds, in_turns, joined, repeated, warm
 from benchmarks.measures import Measure
 from benchmarks.shared import ONE_NODE, shared_clusters
-from raftlog.client.wire import WireClient, check
-from raftlog.protocol.messages import encode_request
+from raftlog.base.protocol.messages import encode_request
+from raftlog.clients.client.wire import WireClient, check
 
 TOPIC: Final = "transactions"
 TRANSACTION_S: Final = 0.1

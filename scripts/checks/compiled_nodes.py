@@ -8,9 +8,9 @@ from typing import Final
 from clusters.local_cluster import running_cluster, wait_until
 
 from raftlog import Admin
-from raftlog.client.wire import check
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.clients.client.wire import check
 
 TOPIC: Final = "orders"
 WRITES: Final = 100

@@ -29,12 +29,12 @@ HELPERS: Final = ("tests/in_process.py", "scripts/clusters/postgres_server.py")
 # These files import nothing of this tree but the helpers.
 TOUR: Final = (
     "scripts/checks/extras_tour.py",
-    "tests/network/test_tokens.py",
-    "tests/storage/test_bucket_dialects.py",
+    "tests/node/network/test_tokens.py",
+    "tests/node/storage/test_bucket_dialects.py",
 )
 # It has no os.RWF_NOWAIT, and the `writelines` of its asyncio does not pause.
 CONDA_PYTHON: Final = "python=3.12.8"
-DATA_PATH: Final = "tests/network/test_bounded_path.py"  # It imports nothing of this tree.
+DATA_PATH: Final = "tests/node/network/test_bounded_path.py"  # It imports nothing of this tree.
 
 
 def requirements(extras: Iterable[str]) -> Iterator[Requirement]:

@@ -30,8 +30,8 @@ from opentelemetry.proto.metrics.v1.metrics_pb2 import MetricsData
 from postgres_server import PostgresServer, installations
 
 import raftlog
-from raftlog.local.ports import free_ports
-from raftlog.server import otlp
+from raftlog.node.server import otlp
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 
 TIMEOUT_S = 120

@@ -14,9 +14,9 @@ from typing import Final
 from mypy.plugin import AttributeContext, Plugin
 from mypy.types import Type
 
-PARTITION_MODULE: Final = "raftlog.broker.replication.partitions.partition"
+PARTITION_MODULE: Final = "raftlog.node.broker.replication.partitions.partition"
 # Only code in such a package or module may assign the fields of its classes.
-OWNERS: Final = ("raftlog.storage.log", PARTITION_MODULE)
+OWNERS: Final = ("raftlog.node.storage.log.log", PARTITION_MODULE)
 # The fast paths set these for each request, where a call is too costly. They decide nothing about
 # durability.
 OPEN_FIELDS: Final = frozenset(

@@ -15,7 +15,7 @@ import sysconfig
 import tempfile
 from pathlib import Path
 
-from raftlog import compiled
+from raftlog.base import compiled
 from raftlog.compile import CompileError, build
 
 

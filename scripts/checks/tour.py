@@ -27,10 +27,10 @@ from typing import Any, Final
 import cramjam
 
 import raftlog
-from raftlog.local.files.node_files import config_of
-from raftlog.local.ports import free_ports
-from raftlog.local.up.running import process_of
-from raftlog.storage.disk.files import is_locked
+from raftlog.node.storage.disk.files import is_locked
+from raftlog.ops.local.files.node_files import config_of
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.up.running import process_of
 
 WAIT_S: Final = 180 * float(os.environ.get("TEST_PATIENCE", "1"))
 PORTS: Final = 11  # Three for each node, then those of the registry and the console.

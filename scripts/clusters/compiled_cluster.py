@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import ClassVar, Final
 
 from clusters.local_cluster import LocalCluster, Node
-from raftlog import compiled
+from raftlog.base import compiled
 from raftlog.compile import build
 
 HOME: Final = Path(__file__).resolve().parents[2] / "build" / "compiled"

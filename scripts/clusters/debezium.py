@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from clusters.postgres_server import HOST, PostgresServer
-from raftlog.local.files.node_files import write_properties
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.files.node_files import write_properties
+from raftlog.ops.local.ports import free_ports
 
 MAIN_CLASS: Final = "org.apache.kafka.connect.cli.ConnectStandalone"
 # With these settings, Debezium's events are closest to those of `raftlog capture`.

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from clusters.local_cluster import LocalCluster, Node
-from raftlog.config.loading import load
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.datadir import plugin_settings
-from raftlog.datadir.migration import OWN_SETTINGS
-from raftlog.local.files.node_files import write_properties
+from raftlog.base.config.loading import load
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.ops.datadir import plugin_settings
+from raftlog.ops.datadir.migration import OWN_SETTINGS
+from raftlog.ops.local.files.node_files import write_properties
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests" / "conformance"))

@@ -21,27 +21,27 @@ from typing import Any, ClassVar, Final, TypeVar
 
 import psutil
 
-from raftlog.admin.queries.quorum import describe_quorum
-from raftlog.client.errors import ClientError
-from raftlog.client.login import ClientLogin
-from raftlog.client.wire import WireClient
-from raftlog.config.flushing import FLUSH, FLUSH_NEVER
-from raftlog.ids import new_kafka_id
-from raftlog.local.files.node_files import (
-    CONFIG_FILE,
-    DATA_DIRECTORY,
-    node_settings,
-    prepare_data_directory,
-    write_properties,
-)
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import (
+from raftlog.base.config.flushing import FLUSH, FLUSH_NEVER
+from raftlog.base.ids import new_kafka_id
+from raftlog.clients.admin.queries.quorum import describe_quorum
+from raftlog.clients.children.processes import (
     is_running,
     kill_processes,
     raftlog_command,
     start_process,
     stop_processes,
 )
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.client.wire import WireClient
+from raftlog.ops.local.files.node_files import (
+    CONFIG_FILE,
+    DATA_DIRECTORY,
+    node_settings,
+    prepare_data_directory,
+    write_properties,
+)
+from raftlog.ops.local.ports import free_ports
 
 HOST: Final = "127.0.0.1"
 METADATA: Final = 3

@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from raftlog.local.ports import HOST, free_ports
+from raftlog.ops.local.ports import HOST, free_ports
 
 from .s3_server import BUCKET, S3Server
 

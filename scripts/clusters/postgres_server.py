@@ -22,7 +22,7 @@ from typing import Any, Final
 import psutil
 import psycopg
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 
 VERSIONS: Final = (15, 18)  # The oldest one that raftlog supports, and the newest one.
 HOST: Final = "127.0.0.1"

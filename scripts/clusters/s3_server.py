@@ -12,9 +12,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, Self
 
-from raftlog.errors import StoreError
-from raftlog.local.ports import HOST
-from raftlog.storage.stores.opening import open_url
+from raftlog.base.errors import StoreError
+from raftlog.node.storage.stores.opening import open_url
+from raftlog.ops.local.ports import HOST
 
 BUCKET: Final = "archive"
 READY_TIMEOUT_S: Final = 180

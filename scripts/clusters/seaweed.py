@@ -12,7 +12,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Final
 
-from raftlog.local.ports import HOST, free_ports
+from raftlog.ops.local.ports import HOST, free_ports
 
 from .s3_server import BUCKET, READY_TIMEOUT_S, S3Server
 

@@ -12,19 +12,19 @@ from typing import ClassVar, Final
 from clusters.commit_cluster import CommitCluster
 from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import REQUEST_TIMEOUT_S, LocalCluster, Node
-from raftlog.chaos.links import KINDS, REPLICATION
-from raftlog.chaos.namespaces import Namespaces, address_of
-from raftlog.client.login import ClientLogin
-from raftlog.client.wire import WireClient
-from raftlog.local.files.durability import with_durability
-from raftlog.local.files.node_files import (
+from raftlog.clients.children.processes import kill_processes, raftlog_command
+from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.client.wire import WireClient
+from raftlog.ops.chaos.links import KINDS, REPLICATION
+from raftlog.ops.chaos.namespaces import Namespaces, address_of
+from raftlog.ops.local.files.durability import with_durability
+from raftlog.ops.local.files.node_files import (
     AUTHORITY_FILE,
     CERTIFICATE_FILE,
     DATA_DIRECTORY,
     cluster_settings,
 )
-from raftlog.local.processes import kill_processes, raftlog_command
-from raftlog.local.security.protection import Protection
+from raftlog.ops.local.security.protection import Protection
 
 NODE_IDS: Final = (1, 2, 3)
 BROKER_PORT: Final = 9092

@@ -14,9 +14,9 @@ from typing import Final, NamedTuple, TypeAlias
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, TopicPartition
 
 from flights_demo import flights
-from raftlog.client.errors import ClientError
-from raftlog.local.processes import raftlog_command, start_process
-from raftlog.system.processes import Process, terminate
+from raftlog.base.system.processes import Process, terminate
+from raftlog.clients.children.processes import raftlog_command, start_process
+from raftlog.clients.client.errors import ClientError
 
 TARGET: Final = "delays"
 QUERY: Final = (

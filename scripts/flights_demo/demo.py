@@ -34,10 +34,10 @@ from raftlog_cli.main import run
 from raftlog_cli.terminal.output import print_table
 
 from flights_demo import delays, flights, live
-from raftlog.client.errors import ClientError
-from raftlog.system.processes import Process
-from raftlog.tables.client import TableClient
-from raftlog.tables.sql.engine import query
+from raftlog.base.system.processes import Process
+from raftlog.clients.client.errors import ClientError
+from raftlog.pipelines.tables.client import TableClient
+from raftlog.pipelines.tables.sql.engine import query
 
 # The demo kills nodes on purpose: do not log each lost connection.
 QUIET: Final = logging.getLogger("librdkafka")

@@ -12,9 +12,9 @@ from clusters.local_cluster import LocalCluster
 from confluent_kafka import Consumer, Producer
 
 from flights_demo import delays, flights
-from raftlog.client.errors import ClientError
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command, start_process, stop_processes
+from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
+from raftlog.clients.client.errors import ClientError
+from raftlog.ops.local.ports import free_ports
 
 FLIGHTS_PER_S: Final = 10
 

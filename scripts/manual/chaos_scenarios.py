@@ -6,12 +6,12 @@ import inspect
 from collections.abc import Mapping
 
 from manual.markdown import table
-from raftlog.chaos.cluster import OWN_SETTINGS
-from raftlog.chaos.expectations import EXPECTATIONS
-from raftlog.chaos.roles import LEADER_OF, PARTITIONS, ROLES
-from raftlog.chaos.scenario import ACTIONS, REPAIRS
-from raftlog.chaos.scenario_files import keys_of, load_all
-from raftlog.chaos.scenario_keys import Key
+from raftlog.ops.chaos.cluster import OWN_SETTINGS
+from raftlog.ops.chaos.expectations import EXPECTATIONS
+from raftlog.ops.chaos.roles import LEADER_OF, PARTITIONS, ROLES
+from raftlog.ops.chaos.scenario import ACTIONS, REPAIRS
+from raftlog.ops.chaos.scenario_files import keys_of, load_all
+from raftlog.ops.chaos.scenario_keys import Key
 
 
 def keys(described: Mapping[str, Key]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from manual.markdown import table
-from raftlog.tables.sql.captured.known import FAMILIES, GROUPS, LITERALS, Group
+from raftlog.pipelines.tables.sql.captured.known import FAMILIES, GROUPS, LITERALS, Group
 
 FORMS = {"aggregate": "aggregate or window function", "window": "window function"}
 

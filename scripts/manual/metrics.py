@@ -6,13 +6,13 @@ import asyncio
 import tempfile
 
 from manual.markdown import table
-from raftlog.background import BackgroundTasks
-from raftlog.local.monitoring.alerts import RULES
-from raftlog.server.metrics.families import families
-from raftlog.server.metrics.file_figures import FileFigures
-from raftlog.server.metrics.loop_watch import LoopWatch
-from raftlog.slices import at_once
-from raftlog.storage.disk.files import OsFiles
+from raftlog.base.background import BackgroundTasks
+from raftlog.base.slices import at_once
+from raftlog.node.server.metrics.families import families
+from raftlog.node.server.metrics.file_figures import FileFigures
+from raftlog.node.server.metrics.loop_watch import LoopWatch
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.ops.local.monitoring.alerts import RULES
 from raftlog.testing import Cluster
 
 

@@ -19,12 +19,12 @@ from manual import (
     python_names,
 )
 from manual.markdown import between, table
-from raftlog.chaos import scenario_keys
-from raftlog.config import client_metrics, group, ignored, kafka_defaults, node, topic
-from raftlog.config.types import REQUIRED, ConfigKey, SettingKey, UpdateMode, text_of
-from raftlog.protocol.apis import api_name
-from raftlog.server.apis import APIS
-from raftlog.server.dispatch.api import Api, Listeners
+from raftlog.base.config import client_metrics, group, ignored, kafka_defaults, node, topic
+from raftlog.base.config.types import REQUIRED, ConfigKey, SettingKey, UpdateMode, text_of
+from raftlog.base.protocol.apis import api_name
+from raftlog.node.server.apis import APIS
+from raftlog.node.server.dispatch.api import Api, Listeners
+from raftlog.ops.chaos import scenario_keys
 
 DOCS: Final = Path(__file__).resolve().parents[2] / "raftlog" / "docs"
 README: Final = "../../README.md"

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from manual.markdown import table
-from raftlog.doctor.checks import CHECKS
-from raftlog.pipeline.problems import CAUSES, Form
+from raftlog.ops.doctor.checks import CHECKS
+from raftlog.pipelines.pipeline.problems import CAUSES, Form
 
 
 def causes() -> str:

@@ -85,7 +85,7 @@ def library() -> str:
 def test_kit() -> str:
     """Return the sections on the names of `raftlog.testing`, and on its fixtures."""
     exported = [*(getattr(raftlog.testing, name) for name in raftlog.testing.__all__), ClusterClock]
-    reference = Reference(("raftlog.testing.", "raftlog.ids"), described=set(exported))
+    reference = Reference(("raftlog.testing.", "raftlog.base.ids"), described=set(exported))
     fixtures = [
         (f"`{name}`", _doc(fixture))
         for name, fixture in vars(plugin).items()

@@ -9,8 +9,13 @@ from pathlib import Path
 import psutil
 from clusters.local_cluster import Node
 
-from raftlog.local.processes import is_running, raftlog_command, start_process, stop_processes
-from raftlog.local.up.supervisor import last_line_of
+from raftlog.clients.children.processes import (
+    is_running,
+    raftlog_command,
+    start_process,
+    stop_processes,
+)
+from raftlog.ops.local.up.supervisor import last_line_of
 from tests.waiting import eventually
 
 from .box_disk import BoxDisk

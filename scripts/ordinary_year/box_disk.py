@@ -11,7 +11,7 @@ from pathlib import Path
 from clusters.compiler import compiled
 from clusters.slow_flushes import SlowFlushes
 
-from raftlog.storage.journal import layout
+from raftlog.node.storage.journal import layout
 
 
 class BoxDisk:

@@ -13,7 +13,7 @@ from typing import Final
 import psutil
 from clusters.local_cluster import Node
 
-from raftlog.storage.journal.layout import TICKET_NAME
+from raftlog.node.storage.journal.layout import TICKET_NAME
 
 from .machines import ShopCluster
 from .programs import Programs

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import raftlog
-from raftlog.doctor.findings import Finding
+from raftlog.ops.doctor.findings import Finding
 
 from .machines import ShopCluster
 

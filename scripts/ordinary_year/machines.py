@@ -15,8 +15,9 @@ from typing import Final
 
 from clusters.local_cluster import HOST, LocalCluster, Node
 
-from raftlog.client.login import ClientLogin
-from raftlog.local.files.node_files import (
+from raftlog.clients.children.processes import raftlog_command
+from raftlog.clients.client.login import ClientLogin
+from raftlog.ops.local.files.node_files import (
     AUTHORITY_FILE,
     DATA_DIRECTORY,
     FOLDER,
@@ -24,8 +25,7 @@ from raftlog.local.files.node_files import (
     found_cluster_id,
     read_properties,
 )
-from raftlog.local.processes import raftlog_command
-from raftlog.local.security.protection import PASSWORDS_FILE, PROMETHEUS
+from raftlog.ops.local.security.protection import PASSWORDS_FILE, PROMETHEUS
 from tests.waiting import PATIENT, WAIT_S
 
 NODES: Final = 3

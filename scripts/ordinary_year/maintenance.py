@@ -10,7 +10,7 @@ from typing import Final
 from clusters.local_cluster import Node
 
 from raftlog import ClientError
-from raftlog.system.processes import terminate
+from raftlog.base.system.processes import terminate
 
 from .health import Cause
 from .programs import INVOICES

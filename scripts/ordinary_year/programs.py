@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 import psutil
 from clusters.local_cluster import HOST
 
-from raftlog.local.processes import kill_processes, start_process, wait_for_end
-from raftlog.local.up.supervisor import last_line_of
-from raftlog.system.processes import Process, terminate
+from raftlog.base.system.processes import Process, terminate
+from raftlog.clients.children.processes import kill_processes, start_process, wait_for_end
+from raftlog.ops.local.up.supervisor import last_line_of
 from tests.waiting import WAIT_S, eventually
 
 # The roles. The last two are also the names of their groups.

@@ -18,7 +18,7 @@ import pytest
 from clusters.local_cluster import remove_later
 
 from raftlog import ClientError
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.released.releases import RELEASES, python_of
 
 from . import costs, database_year, live_year, sites_year

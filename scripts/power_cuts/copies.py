@@ -17,7 +17,7 @@ from ordinary_year.answers import TopicReader, normalized
 from ordinary_year.shop import Shop
 
 from raftlog import ClientError
-from raftlog.local.processes import raftlog_command
+from raftlog.clients.children.processes import raftlog_command
 from tests.waiting import WAIT_S, eventually
 
 from .guides import ARCHIVE, CLUSTER, MIRRORED, Ports

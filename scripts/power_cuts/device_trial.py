@@ -19,12 +19,17 @@ from ordinary_year.programs import BILLING, INVOICES, WEB
 from ordinary_year.shop import REPEATED_JOBS_MAX, Shop, frozen
 
 from raftlog import ClientError
-from raftlog.client.wire import WireClient
-from raftlog.ids import new_kafka_id
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import is_running, raftlog_command, start_process, stop_processes
-from raftlog.local.up.supervisor import last_line_of
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.ids import new_kafka_id
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.clients.children.processes import (
+    is_running,
+    raftlog_command,
+    start_process,
+    stop_processes,
+)
+from raftlog.clients.client.wire import WireClient
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.up.supervisor import last_line_of
 from tests.waiting import WAIT_S, eventually
 
 NODES: Final = 3
@@ -36,12 +41,12 @@ EVENT_S_MAX: Final = 0.5
 MOMENTS: Final = ("with a journal", "after a kill", "after a move", "soon after the boot")
 NO_REPLAY: Final = """\
 from unittest import mock
-mock.patch("raftlog.storage.journal.replay.restore_segment").start()
-mock.patch("raftlog.storage.directories.startup.Startup._proven_end", return_value=0).start()
+mock.patch("raftlog.node.storage.journal.replay.restore_segment").start()
+mock.patch("raftlog.node.storage.directories.startup.Startup._proven_end", return_value=0).start()
 """
 # The kernel reads no bytes (IOCB_CMD_PREAD) instead of flushing, and reports a success.
 NO_KERNEL_FLUSH: Final = """\
-from raftlog.system import kernel_flush
+from raftlog.base.system import kernel_flush
 kernel_flush._IOCB_CMD_FDSYNC = 0
 """
 PLANTED_BUGS: Final = {"--no-replay": NO_REPLAY, "--no-kernel-flush": NO_KERNEL_FLUSH}

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from clusters.local_cluster import HOST
 from raftlog_cli.commands.docs import read_page
 
-from raftlog.config.flushing import FLUSH_NEVER
+from raftlog.base.config.flushing import FLUSH_NEVER
 from tests.manual_pages import ROOT, blocks, typed_lines
 
 from .virtual_machine import VirtualMachine

@@ -22,7 +22,7 @@ from ordinary_year.shop import REPEATED_JOBS_MAX, Shop, frozen
 from ordinary_year.verdicts import FAILURES
 
 from raftlog import ClientError
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.waiting import eventually
 
 from . import copies

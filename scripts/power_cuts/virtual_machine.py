@@ -15,8 +15,8 @@ from typing import Final
 
 from clusters.local_cluster import HOST
 
-from raftlog.local.processes import is_running, kill_processes, start_process
-from raftlog.local.up.supervisor import last_line_of
+from raftlog.clients.children.processes import is_running, kill_processes, start_process
+from raftlog.ops.local.up.supervisor import last_line_of
 from tests.manual_pages import ROOT
 from tests.waiting import WAIT_S, eventually
 

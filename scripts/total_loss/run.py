@@ -24,14 +24,22 @@ from clusters.local_cluster import HOST, NodeEnded, wait_until
 from confluent_kafka import KafkaException, Producer
 
 from raftlog import Admin, ClientError
-from raftlog.core.archive.progress import positions_of
-from raftlog.errors import ObjectMissing
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import kill_processes, raftlog_command, start_process, stop_processes
-from raftlog.storage.archive.archived_backups import read_reports
-from raftlog.storage.archive.archived_cluster import read_state
-from raftlog.storage.archive.archived_restore_points import list_restore_points, read_restore_point
-from raftlog.storage.stores.opening import open_url
+from raftlog.base.errors import ObjectMissing
+from raftlog.clients.children.processes import (
+    kill_processes,
+    raftlog_command,
+    start_process,
+    stop_processes,
+)
+from raftlog.node.core.archive.progress import positions_of
+from raftlog.node.storage.archive.archived_backups import read_reports
+from raftlog.node.storage.archive.archived_cluster import read_state
+from raftlog.node.storage.archive.archived_restore_points import (
+    list_restore_points,
+    read_restore_point,
+)
+from raftlog.node.storage.stores.opening import open_url
+from raftlog.ops.local.ports import free_ports
 from total_loss.clients import (
     PARTITION_COUNT,
     TIMEOUT_S,

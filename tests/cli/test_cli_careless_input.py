@@ -13,15 +13,15 @@ import pytest
 from raftlog_cli.commands.records.printer import coloured_json
 from raftlog_cli.terminal.output import print_error, print_pairs, print_table
 
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.console.access import allow_command
-from raftlog.console.markup import readable
-from raftlog.records.record_reader.filters import compile_filter
-from raftlog.records.text.csv_output import cell
-from raftlog.records.text.input_formats import records_of_lines
-from raftlog.records.text.output_formats import compile_format
-from raftlog.records.text.record_types import Consumed
-from raftlog.text import exact_json, patterns
+from raftlog.base.text import exact_json, patterns
+from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.records.record_reader.filters import compile_filter
+from raftlog.clients.records.text.csv_output import cell
+from raftlog.clients.records.text.input_formats import records_of_lines
+from raftlog.clients.records.text.output_formats import compile_format
+from raftlog.clients.records.text.record_types import Consumed
+from raftlog.ops.console.access import allow_command
+from raftlog.ops.console.markup import readable
 
 # Quadratic work would take minutes.
 CUT = json.dumps({"log": json.dumps([{"id": number} for number in range(20_000)])})[

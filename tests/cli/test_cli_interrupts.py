@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from raftlog_cli.terminal.signals import noting_signals
 
-from raftlog.client.interrupts import Interrupts
-from raftlog.local.ports import free_ports
+from raftlog.clients.client.interrupts import Interrupts
+from raftlog.ops.local.ports import free_ports
 from tests.waiting import WAIT_S
 
 pytestmark = pytest.mark.failover
@@ -117,7 +117,7 @@ main()
 """
 
 
-@pytest.mark.parametrize("module", ["raftlog_cli.commands.local.start", "raftlog.server.node"])
+@pytest.mark.parametrize("module", ["raftlog_cli.commands.local.start", "raftlog.node.server.node"])
 def test_a_node_that_is_loading_does_not_lose_a_signal(tmp_path: Path, module: str) -> None:
     config = tmp_path / "server.properties"
     config.write_text(
@@ -146,7 +146,7 @@ def test_up_does_not_lose_a_signal_while_it_is_loading(tmp_path: Path) -> None:
         str(tmp_path),
     ]
     done = subprocess.run(
-        [sys.executable, "-c", DROPPING, "raftlog.local.up.up", *up],
+        [sys.executable, "-c", DROPPING, "raftlog.ops.local.up.up", *up],
         capture_output=True,
         text=True,
         timeout=WAIT_S,
@@ -156,7 +156,7 @@ def test_up_does_not_lose_a_signal_while_it_is_loading(tmp_path: Path) -> None:
 
 FORKING = """
 import os, signal
-from raftlog.client.interrupts import Interrupts
+from raftlog.clients.client.interrupts import Interrupts
 with Interrupts(), Interrupts():
     if not os.fork():
         signal.raise_signal(signal.SIGTERM)

@@ -9,15 +9,15 @@ from typing import Any
 import pytest
 
 from raftlog import Admin, InvalidArgument
-from raftlog.admin import users
-from raftlog.client.errors import NoAnswer
-from raftlog.local.security.authority import Authority
-from raftlog.local.security.login_files import _trust_of_librdkafka
-from raftlog.local.security.protection import trusting
-from raftlog.local.up.up_watch import login_problem, poller_of
+from raftlog.base.text.properties import parse_conf
+from raftlog.clients.admin import users
+from raftlog.clients.client.errors import NoAnswer
+from raftlog.ops.local.security.authority import Authority
+from raftlog.ops.local.security.login_files import _trust_of_librdkafka
+from raftlog.ops.local.security.protection import trusting
+from raftlog.ops.local.up.up_watch import login_problem, poller_of
 from raftlog.testing import Cluster
-from raftlog.text.properties import parse_conf
-from tests.admin.test_access import SETTINGS, log_in
+from tests.clients.admin.test_access import SETTINGS, log_in
 from tests.in_process import outcome_of, run_here
 from tests.waiting import eventually
 

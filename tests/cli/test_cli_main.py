@@ -15,12 +15,12 @@ import pytest
 from raftlog_cli.commands.local.up_view import View, export_of
 from raftlog_cli.main import COMMANDS, TASKS, needed_commands, run
 
-from raftlog.local.files.node_files import client_address, read_properties
-from raftlog.local.ports import free_ports
-from raftlog.local.up.cluster_files import prepare, set_durable
-from raftlog.local.up.first_start import FirstStart
-from raftlog.local.up.up_options import UpOptions, place_of
-from raftlog.local.up.up_watch import ClusterView
+from raftlog.ops.local.files.node_files import client_address, read_properties
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.up.cluster_files import prepare, set_durable
+from raftlog.ops.local.up.first_start import FirstStart
+from raftlog.ops.local.up.up_options import UpOptions, place_of
+from raftlog.ops.local.up.up_watch import ClusterView
 
 
 @pytest.fixture
@@ -557,7 +557,7 @@ def test_only_the_commands_of_the_line_are_loaded(line: str, names: list[str]) -
 )
 def test_everyday_commands_load_only_what_they_need(line: str, has_elections: bool) -> None:
     program = (
-        "import sys, raftlog.protocol.messages, raftlog_cli.main as main; "
+        "import sys, raftlog.base.protocol.messages, raftlog_cli.main as main; "
         "main.run(sys.argv[1:]); print(*sys.modules)"
     )
     output = subprocess.check_output([sys.executable, "-c", program, *line.split()], text=True)

@@ -10,8 +10,8 @@ import typer
 from raftlog_cli.main import make_app, run
 from raftlog_cli.numbers import BITS, NUMBER_TYPES, parse_seconds
 
-from raftlog.admin.queries.configs import parse_change
-from raftlog.client.errors import InvalidArgument
+from raftlog.clients.admin.queries.configs import parse_change
+from raftlog.clients.client.errors import InvalidArgument
 
 
 def test_seconds() -> None:

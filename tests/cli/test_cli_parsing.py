@@ -10,9 +10,12 @@ from raftlog_cli.commands.topics.changes import parse_offsets
 from raftlog_cli.commands.topics.command import parse_assignment as parse_replica_assignment
 from raftlog_cli.terminal.output import print_rows
 
-from raftlog.admin.arguments import past_timestamp
-from raftlog.admin.groups import STATES
-from raftlog.admin.queries.configs import (
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.messages import decode_response, encode_response
+from raftlog.base.text.display import counted, iso_time, size_text
+from raftlog.clients.admin.arguments import past_timestamp
+from raftlog.clients.admin.groups import STATES
+from raftlog.clients.admin.queries.configs import (
     APPEND,
     DELETE,
     SET,
@@ -23,15 +26,17 @@ from raftlog.admin.queries.configs import (
     parse_changes,
     parse_resource,
 )
-from raftlog.admin.queries.groups import parse_assignment
-from raftlog.admin.queries.names import kafka_names, state_name
-from raftlog.admin.queries.offsets import OFFSET_MAX, OffsetChoice
-from raftlog.admin.queries.partitions import Choice, choose_partitions, parse_choice, parse_numbers
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.client.time_arguments import parse_duration, parse_timestamp
-from raftlog.ids import TopicPartition
-from raftlog.protocol.messages import decode_response, encode_response
-from raftlog.text.display import counted, iso_time, size_text
+from raftlog.clients.admin.queries.groups import parse_assignment
+from raftlog.clients.admin.queries.names import kafka_names, state_name
+from raftlog.clients.admin.queries.offsets import OFFSET_MAX, OffsetChoice
+from raftlog.clients.admin.queries.partitions import (
+    Choice,
+    choose_partitions,
+    parse_choice,
+    parse_numbers,
+)
+from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.client.time_arguments import parse_duration, parse_timestamp
 
 METADATA = 3
 

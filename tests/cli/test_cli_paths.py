@@ -13,9 +13,9 @@ import pytest
 import typer
 from raftlog_cli.main import make_app, run
 
-from raftlog.client.errors import ClientError
-from raftlog.records.text.input import opened
-from raftlog.system.shells import PosixShell, PowerShell
+from raftlog.base.system.shells import PosixShell, PowerShell
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.records.text.input import opened
 from tests.in_process import run_here
 
 

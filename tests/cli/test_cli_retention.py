@@ -8,14 +8,14 @@ from collections.abc import Iterator
 import pytest
 
 from raftlog import Admin
-from raftlog.admin.config_losses import record_losses
-from raftlog.admin.queries.configs import parse_changes, parse_resource
-from raftlog.admin.queries.records import PartitionClient
-from raftlog.admin.retention import DAY_MS, Limits
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import Compression, Record
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Compression, Record
+from raftlog.clients.admin.config_losses import record_losses
+from raftlog.clients.admin.queries.configs import parse_changes, parse_resource
+from raftlog.clients.admin.queries.records import PartitionClient
+from raftlog.clients.admin.retention import DAY_MS, Limits
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from raftlog_cli.commands.security.users import read_password
 
-from raftlog.client.errors import ClientError
-from raftlog.local.security.client_files import FileLogin, client_file_text
-from raftlog.text.jaas import parse_jaas
-from raftlog.text.properties import parse_properties
+from raftlog.base.text.jaas import parse_jaas
+from raftlog.base.text.properties import parse_properties
+from raftlog.clients.client.errors import ClientError
+from raftlog.ops.local.security.client_files import FileLogin, client_file_text
 
 
 def test_client_properties_are_the_same_for_java(tmp_path: Path) -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from raftlog.network.listener import OsNetwork
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.messages import Fields
+from raftlog.base.protocol.messages import Fields
+from raftlog.node.network.listener import OsNetwork
+from raftlog.node.network.peers import PeerConnection
 from raftlog.testing import Cluster
 
 BROKER = 4

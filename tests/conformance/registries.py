@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from matrix.outcome import wait_for
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 
 HOST: Final = "127.0.0.1"
 APICURIO_VARIABLE: Final = "APICURIO_DIRECTORY"

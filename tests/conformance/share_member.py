@@ -8,8 +8,8 @@ from typing import Any
 
 from command_line import CommandLine
 
-from raftlog.network.listener import OsNetwork
-from raftlog.network.peers import PeerConnection
+from raftlog.node.network.listener import OsNetwork
+from raftlog.node.network.peers import PeerConnection
 
 FIND_COORDINATOR = 10
 BEGINNING = (14, 15, 16)  # Errors of a coordinator that is not ready yet.

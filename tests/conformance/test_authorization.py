@@ -16,13 +16,13 @@ import pytest
 from authorization.asking import ANSWERS, answers, when_ready
 from authorization.cases import CASES, fetch, produce
 
-from raftlog.errors import ErrorCode
-from raftlog.network.listener import OsNetwork
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.acls import Operation, PatternType, Permission, ResourceType
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.principals import Principal
-from raftlog.server.dispatch.router import Router
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.acls import Operation, PatternType, Permission, ResourceType
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.principals import Principal
+from raftlog.node.network.listener import OsNetwork
+from raftlog.node.network.peers import PeerConnection
+from raftlog.node.server.dispatch.router import Router
 from raftlog.testing import Cluster
 
 KAFKA = json.loads(ANSWERS.read_text(encoding="utf-8"))

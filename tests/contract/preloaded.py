@@ -6,7 +6,7 @@ from importlib import import_module
 
 from raftlog_cli.main import make_app
 
-import raftlog.jobs
+import raftlog.pipelines.jobs
 
 MODULES = (
     "confluent_kafka",
@@ -14,7 +14,7 @@ MODULES = (
     "pyarrow.dataset",
     "pyiceberg.catalog.sql",
     "pytest",
-    "raftlog.workers",
+    "raftlog.pipelines.workers",
     "tests.contract.processes",
     "tests.contract.programs",
 )
@@ -22,7 +22,7 @@ MODULES = (
 gc.disable()
 for name in MODULES:
     import_module(name)
-for module in pkgutil.walk_packages(raftlog.jobs.__path__, "raftlog.jobs."):
+for module in pkgutil.walk_packages(raftlog.pipelines.jobs.__path__, "raftlog.pipelines.jobs."):
     import_module(module.name)
 make_app(["capture", "jobs", "mirror", "sink", "sql"])
 gc.freeze()

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias
 from raftlog_cli.main import run
 
 import raftlog
-from raftlog.jobs.runtime.processes import JOB_VARIABLE
+from raftlog.pipelines.jobs.runtime.processes import JOB_VARIABLE
 from tests.waiting import WAIT_S
 
 Keys: TypeAlias = Mapping[str, str | bool]  # A table of jobs.toml. The first key is the kind.

@@ -17,7 +17,7 @@ import psycopg
 from psycopg.rows import dict_row
 
 from raftlog import NotFound, Record
-from tests.tables.lakes import Lake
+from tests.pipelines.tables.lakes import Lake
 from tests.waiting import eventually
 
 from . import programs

@@ -11,8 +11,8 @@ GAP: Final = "gap"  # It stops with advice. The loss then stays reported until t
 SAYS: Final = "says"  # It continues without the lost records, and says so.
 
 # A cell with a star runs only with `--soak`. In each run, a similar reader meets that event, or
-# this reader meets a similar one. The chain has a filter and a window. tests/workers has more
-# events for the ordered worker, and tests/jobs/mirror for the mirrors.
+# this reader meets a similar one. The chain has a filter and a window. tests/pipelines/workers has
+# more events for the ordered worker, and tests/pipelines/jobs/mirror for the mirrors.
 TABLE: Final = """
                 kill   rival  outage partitions ten_days near   no_right upstream first_copy
 group           exact  exact  exact  exact*     exact    warns  warns    (a)      exact

@@ -11,8 +11,8 @@ from typing import Any, TypeAlias
 import pytest
 from clusters.postgres_server import VERSIONS, PostgresServer, installations
 
-from raftlog.pipeline.positions import Continue
-from tests.jobs.capture.fixtures import installed
+from raftlog.pipelines.pipeline.positions import Continue
+from tests.pipelines.jobs.capture.fixtures import installed
 
 from . import events, rule
 from .planted import Bug
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.failover
 
 Failures: TypeAlias = Callable[..., dict[str, Exception]]
 
-NO_POSITION_CHECK = Bug("raftlog.pipeline.positions:check", Continue())
+NO_POSITION_CHECK = Bug("raftlog.pipelines.pipeline.positions:check", Continue())
 
 
 def marks_of(event: str, row: str) -> list[pytest.MarkDecorator]:
@@ -98,11 +98,16 @@ def test_the_table_has_each_reader() -> None:
     [
         ("older_files", "delta_append", NO_POSITION_CHECK, "it has not stopped"),
         ("compacted", "filter", NO_POSITION_CHECK, "it has not stopped"),
-        ("overtaken", "delta_append", Bug("raftlog.pipeline.gaps:note_gap"), "doctor is silent"),
+        (
+            "overtaken",
+            "delta_append",
+            Bug("raftlog.pipelines.pipeline.gaps:note_gap"),
+            "doctor is silent",
+        ),
         (
             "near",
             "group",
-            Bug("raftlog.doctor.checks.clients:check_lost_records", ()),
+            Bug("raftlog.ops.doctor.checks.clients:check_lost_records", ()),
             "doctor does not advise",
         ),
     ],

@@ -20,7 +20,7 @@ from clusters.postgres_server import PostgresServer
 from raftlog import Admin, Record
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.jobs.capture.databases import Database
+from tests.pipelines.jobs.capture.databases import Database
 from tests.waiting import PATIENT, WAIT_S
 
 from .processes import Process, Program

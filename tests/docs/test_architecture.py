@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.codes import ApiKey
+from raftlog.base.codes import ApiKey
 from tests.manual_pages import FENCE, ROOT
 
 SOURCE = ROOT / "raftlog"
@@ -21,7 +21,7 @@ TESTS = ROOT / "tests"
 PYSYNCOBJ = Path(
     str(importlib.metadata.distribution("pysyncobj").locate_file("pysyncobj/syncobj.py"))
 )
-TEST_FOLDERS = ("quorum", "simulation/quorum", "core/replication", "broker")
+TEST_FOLDERS = ("node/quorum", "simulation/quorum", "node/core/replication", "node/broker")
 
 PAGE = (SOURCE / "docs/internals/architecture.md").read_text(encoding="utf-8")
 FILE = re.compile(r"`([\w/]+\.py)`")
@@ -69,7 +69,7 @@ def known_tests() -> frozenset[str]:
 
 
 def guards() -> list[str]:
-    return re.findall(r"(\w+): bool = True", text_of("quorum/engine/guards.py", folder=SOURCE))
+    return re.findall(r"(\w+): bool = True", text_of("node/quorum/engine/guards.py", folder=SOURCE))
 
 
 @cache
@@ -107,7 +107,7 @@ def test_the_functions_tests_and_planted_bugs_exist(title: str) -> None:
     ("line", "name"),
     [
         ("`LeaderState.retreat` moves it.", "LeaderState.retreat"),
-        ("| `quorum/voter.py` | `truncation_offset` is elsewhere. |", "truncation_offset"),
+        ("| `node/quorum/voter.py` | `truncation_offset` is elsewhere. |", "truncation_offset"),
         ("| pysyncobj | `SyncObj._onTock` |", "SyncObj._onTock"),
         ("| rule | `Voter.turn` | `test_sync_last` |", "test_sync_last"),
         ("| rule | `Voter.turn` | bug `vote-found` |", "vote-found"),
@@ -141,7 +141,7 @@ def test_the_private_apis_are_listed_with_their_keys() -> None:
 
 
 def test_the_tagged_fields_are_listed() -> None:
-    source = text_of("protocol/*.py", "core/metadata/records.py", folder=SOURCE)
+    source = text_of("base/protocol/*.py", "node/core/metadata/records.py", folder=SOURCE)
     own_tag = r'"tag": 32\d\d\d|metadata=_(?:FLAG|BATCHES)|tag=(?:16\d\d\d|\w+_TAG)'
     fields = set(re.findall(rf"^    (\w+): .*(?:{own_tag})", source, re.MULTILINE))
     listed = PAGE.partition("### Tagged fields")[2].partition("\n### ")[0]
@@ -149,9 +149,9 @@ def test_the_tagged_fields_are_listed() -> None:
 
 
 def test_the_hidden_configs_are_listed() -> None:
-    constants = text_of("protocol/*.py", folder=SOURCE)
+    constants = text_of("base/protocol/*.py", folder=SOURCE)
     names = set(re.findall(r'^\w+: Final = "(raftlog\.[a-z.]+)"', constants, re.MULTILINE))
-    ids = text_of("ids.py", folder=SOURCE)
+    ids = text_of("base/ids.py", folder=SOURCE)
     names.update(re.findall(r'_CONFIG_PREFIX: Final = "(.+)"', ids))
     listed = PAGE.partition("### Hidden configs")[2].partition("\n## ")[0]
     assert set(re.findall(r"`(\w+\.[a-z.]+)…?`", listed)) == names

@@ -21,8 +21,8 @@ from manual.markdown import between
 from raftlog_cli.commands.docs import anchor_of, read_page
 from raftlog_cli.main import make_app, run
 
-from raftlog.local.monitoring.prometheus import write_prometheus_files
-from raftlog.version import VERSION
+from raftlog.base.version import VERSION
+from raftlog.ops.local.monitoring.prometheus import write_prometheus_files
 from tests.deployment_files import CONTAINERS_GUIDE, DEPLOY
 from tests.manual_pages import FENCE, PAGES, ROOT, blocks, typed_lines
 
@@ -267,6 +267,6 @@ def test_the_architecture_names_files_that_exist_and_quotes_the_source(page: str
     ] == []
     source = "".join(
         path.read_text(encoding="utf-8")
-        for path in (ROOT / "raftlog" / "server" / "apis").glob("*.py")
+        for path in (ROOT / "raftlog" / "node" / "server" / "apis").glob("*.py")
     )
     assert all(quoted in source for language, quoted in blocks(text) if language == "python")

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 
 TIMEOUT_S = 120
 RAFTLOG = str(Path(sys.executable).with_name("raftlog"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from kafka import KafkaConsumer, KafkaProducer, TopicPartition
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import KafkaContainer
 
 

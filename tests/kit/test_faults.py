@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer
 
-from raftlog.server.node import Node
+from raftlog.node.server.node import Node
 from raftlog.testing import Cluster
 
 TIMEOUT_S = 60

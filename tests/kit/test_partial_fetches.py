@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.messages import decode_request, encode_request_body
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.messages import decode_request, encode_request_body
 from raftlog.testing.faults.partial_fetches import PartialFetches
 
 VERSION = 4  # Both APIs have it.

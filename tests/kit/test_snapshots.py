@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from raftlog.controller.controller import Controller
-from raftlog.errors import NotController, RaftlogError, TopicAlreadyExists
+from raftlog.base.errors import NotController, RaftlogError, TopicAlreadyExists
+from raftlog.node.controller.controller import Controller
 from raftlog.testing import Cluster, Snapshot
 
 TIMEOUT_S = 60

@@ -19,7 +19,7 @@ from confluent_kafka.admin import (
     UserScramCredentialUpsertion,
 )
 
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.protocol.apis import ApiKey
 from raftlog.testing import Cluster, Transcript
 
 TIMEOUT_S = 60

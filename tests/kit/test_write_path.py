@@ -9,8 +9,8 @@ import pytest
 from aiokafka import AIOKafkaProducer
 from confluent_kafka import Producer
 
-from raftlog.protocol.apis import ApiKey
-from raftlog.server.apis.produce_fast_path import ProduceFastPath
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.server.apis.produce_fast_path import ProduceFastPath
 from raftlog.testing import Cluster, Run, simulate
 from raftlog.testing.simulation import changes, program_run
 from raftlog.testing.transcripts.recording import Exchange, Recorder

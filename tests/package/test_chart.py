@@ -16,10 +16,10 @@ from typing import Any, Final
 import pytest
 import yaml
 
-from raftlog.config.variables import settings_in
-from raftlog.text.jaas import user_in
-from raftlog.text.properties import read_properties
-from raftlog.version import VERSION
+from raftlog.base.config.variables import settings_in
+from raftlog.base.text.jaas import user_in
+from raftlog.base.text.properties import read_properties
+from raftlog.base.version import VERSION
 from tests.deployment_files import DEPLOY, EARLIER_MANIFEST
 
 pytestmark = pytest.mark.skipif(

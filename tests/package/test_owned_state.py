@@ -9,18 +9,18 @@ from pathlib import Path
 PLUGIN = Path(__file__).parents[2] / "scripts/checks/owned_state.py"
 # Small stand-ins with the names of the real modules, because checking those takes half a minute.
 SOURCES = {
-    "raftlog/storage/log/log.py": """
+    "raftlog/node/storage/log/log.py": """
 class Log:
     def __init__(self) -> None:
         self.log_end_offset = 0
 """,
-    "raftlog/storage/log/removal.py": """
-from raftlog.storage.log.log import Log
+    "raftlog/node/storage/log/removal.py": """
+from raftlog.node.storage.log.log import Log
 def truncate(log: Log) -> None:
     log.log_end_offset = 0
 """,
-    "raftlog/broker/replication/partitions/partition.py": """
-from raftlog.storage.log.log import Log
+    "raftlog/node/broker/replication/partitions/partition.py": """
+from raftlog.node.storage.log.log import Log
 class Partition:
     def __init__(self, log: Log) -> None:
         self.log = log
@@ -28,7 +28,7 @@ class Partition:
         log.log_end_offset = 1  # refused
 """,
     "raftlog/other.py": """
-from raftlog.broker.replication.partitions.partition import Partition
+from raftlog.node.broker.replication.partitions.partition import Partition
 def change(partition: Partition) -> None:
     partition.bytes_out += partition.agreed_epoch
     partition.agreed_epoch = 1  # refused

@@ -17,13 +17,13 @@ import pytest
 from manual.python_names import Reference
 
 import raftlog.types
-from raftlog import extras
-from raftlog.client.session import Session
-from raftlog.errors import ConfigError
-from raftlog.extras import needed_for
-from raftlog.protocol import checksum
-from raftlog.records.librdkafka_producer.producers import open_producer
-from raftlog.version import VERSION
+from raftlog.base import extras
+from raftlog.base.errors import ConfigError
+from raftlog.base.extras import needed_for
+from raftlog.base.protocol import checksum
+from raftlog.base.version import VERSION
+from raftlog.clients.client.session import Session
+from raftlog.clients.records.librdkafka_producer.producers import open_producer
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
@@ -78,7 +78,7 @@ def test_a_package_that_does_not_load_is_named_in_one_line(
 
 def test_our_own_error_is_not_blamed_on_a_package() -> None:
     with pytest.raises(ImportError), needed_for("this command"):
-        from raftlog.version import MISSING  # noqa: F401
+        from raftlog.base.version import MISSING  # noqa: F401
 
 
 @pytest.mark.parametrize("name", extras.VERSIONS_MIN)
@@ -107,7 +107,7 @@ def test_a_client_says_that_confluent_kafka_is_missing(
 ) -> None:
     monkeypatch.setitem(sys.modules, "confluent_kafka", None)
     monkeypatch.delitem(
-        sys.modules, "raftlog.records.librdkafka_producer.connection_watch", raising=False
+        sys.modules, "raftlog.clients.records.librdkafka_producer.connection_watch", raising=False
     )
     session = Session(bootstrap_servers="127.0.0.1:1")
     openers = {"producer": lambda: open_producer(session, {}), "consumer": session.consumer}
@@ -151,7 +151,7 @@ def advice(extra: str, package: str = "confluent-kafka") -> list[str]:
 
 def install_from(origin: dict[str, Any], monkeypatch: pytest.MonkeyPatch, place: Path) -> None:
     """Pretend that raftlog is installed in `place`, with this `direct_url.json`."""
-    monkeypatch.setattr(extras, "__file__", str(place / "raftlog" / "extras.py"))
+    monkeypatch.setattr(extras, "__file__", str(place / "raftlog" / "base" / "extras.py"))
     read_text = metadata.PathDistribution.read_text
 
     def read_with_origin(distribution: metadata.PathDistribution, name: str) -> str | None:

@@ -48,7 +48,7 @@ def test_only_one_package_knows_the_system() -> None:
         path
         for folder in ("raftlog", "cli")
         for path in (ROOT / folder).rglob("*.py")
-        if path.parent != ROOT / "raftlog" / "system"
+        if path.parent != ROOT / "raftlog" / "base" / "system"
     ]
     assert len(sources) > 500
     assert {

@@ -26,9 +26,9 @@ UNQUOTED = re.compile(
 )
 
 NO_COMMANDS = {
-    "raftlog/version.py": "names the version",
+    "raftlog/base/version.py": "names the version",
     "cli/command.py": "prints the examples of the help, which are constants",
-    "raftlog/chaos/faults.py": "names in its report what it has run",
+    "raftlog/ops/chaos/faults.py": "names in its report what it has run",
 }
 
 

@@ -23,7 +23,7 @@ from typing import Any, Self
 import cramjam
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import run_here
 
 TIMEOUT_S = 120

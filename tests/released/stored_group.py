@@ -6,9 +6,9 @@ import json
 from pathlib import Path
 
 from raftlog import Admin, Record
-from raftlog.admin.queries.groups import commit_offsets
-from raftlog.ids import TopicPartition
-from raftlog.tables.client import TableClient
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.queries.groups import commit_offsets
+from raftlog.pipelines.tables.client import TableClient
 from tests.waiting import WAIT_S
 
 # The records keep their timestamps, whatever the date of the test is.

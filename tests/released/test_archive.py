@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.core.archive import owners, records
-from raftlog.core.archive.catalog import SNAPSHOT_KEY, Catalog
-from raftlog.core.archive.envelope import unpack
-from raftlog.local.ports import free_ports
-from raftlog.restore.procedure import RestoreOptions, restore_cluster, restore_points_of
-from raftlog.slices import at_once
-from raftlog.text.display import iso_time
+from raftlog.base.slices import at_once
+from raftlog.base.text.display import iso_time
+from raftlog.node.core.archive import owners, records
+from raftlog.node.core.archive.catalog import SNAPSHOT_KEY, Catalog
+from raftlog.node.core.archive.envelope import unpack
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.restore.procedure import RestoreOptions, restore_cluster, restore_points_of
 from tests.in_process import run_here
 from tests.restored import in_kit
 

@@ -6,11 +6,11 @@ still, and then has a slow disk.
 
 from pathlib import Path
 
-from raftlog.admin.event_text import sentence_of
-from raftlog.controller.history import replay_entry
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.protocol.batches import iterate_batches
-from raftlog.slices import at_once
+from raftlog.base.protocol.batches import iterate_batches
+from raftlog.base.slices import at_once
+from raftlog.clients.admin.event_text import sentence_of
+from raftlog.node.controller.history import replay_entry
+from raftlog.node.core.metadata.image import MetadataImage
 
 SAMPLE = Path(__file__).with_name("broker-faults-1") / "00000000000000000000.log"
 

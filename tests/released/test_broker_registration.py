@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from raftlog.core.metadata.features import PROBES_FEATURE
-from raftlog.core.metadata.records import decode
+from raftlog.node.core.metadata.features import PROBES_FEATURE
+from raftlog.node.core.metadata.records import decode
 
 SAMPLE = Path(__file__).with_name("broker-probes-1") / "registration.record"
 

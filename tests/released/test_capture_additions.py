@@ -4,9 +4,15 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.jobs.capture.state import HiddenColumns, KeyShape, Remains, Shape, decode_state
-from raftlog.records.captured.definitions import Cut, Erasure, decode_definition
-from raftlog.records.captured.placeholders import LITERALS_HEADER
+from raftlog.clients.records.captured.definitions import Cut, Erasure, decode_definition
+from raftlog.clients.records.captured.placeholders import LITERALS_HEADER
+from raftlog.pipelines.jobs.capture.state import (
+    HiddenColumns,
+    KeyShape,
+    Remains,
+    Shape,
+    decode_state,
+)
 
 
 def values_in(path: str) -> dict[bytes, bytes]:

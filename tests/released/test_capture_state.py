@@ -4,13 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.jobs.capture.encodings import JsonEncodings
-from raftlog.jobs.capture.options import slot_of
-from raftlog.jobs.capture.pgoutput import Transaction
-from raftlog.jobs.capture.state import LastRecord, Position, decode_state
-from raftlog.jobs.capture.topics import checksum_of
-from raftlog.jobs.runtime.work import PossibleLoss
-from raftlog.records.captured.values import ValueType
+from raftlog.clients.records.captured.values import ValueType
+from raftlog.pipelines.jobs.capture.encodings import JsonEncodings
+from raftlog.pipelines.jobs.capture.options import slot_of
+from raftlog.pipelines.jobs.capture.pgoutput import Transaction
+from raftlog.pipelines.jobs.capture.state import LastRecord, Position, decode_state
+from raftlog.pipelines.jobs.capture.topics import checksum_of
+from raftlog.pipelines.jobs.runtime.work import PossibleLoss
 
 SAMPLE = Path(__file__).with_name("capture-1") / "records.tsv"
 VALUES = dict(line.split(b"\t") for line in SAMPLE.read_bytes().splitlines())

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 import pytest
 
 from raftlog import Admin, Record
-from raftlog.admin.queries.groups import commits_of
-from raftlog.jobs.query.position import position_in
-from raftlog.jobs.query.source_types import SourceTypes
+from raftlog.clients.admin.queries.groups import commits_of
+from raftlog.pipelines.jobs.query.position import position_in
+from raftlog.pipelines.jobs.query.source_types import SourceTypes
 from raftlog.testing import Cluster
-from tests.jobs.query.runs import COUNT, TEN_MS, Pipeline
+from tests.pipelines.jobs.query.runs import COUNT, TEN_MS, Pipeline
 from tests.released.stored_group import WITHOUT_COMPACTION, load_group
 from tests.waiting import WAIT_S
 

@@ -6,10 +6,10 @@ The sample never changes: later releases must read it.
 import shutil
 from pathlib import Path
 
-from raftlog.quorum.repair.survey import survey
-from raftlog.slices import at_once
-from raftlog.storage.disk.files import OsFiles
-from raftlog.storage.side_files.identity_files import heal_identity
+from raftlog.base.slices import at_once
+from raftlog.node.quorum.repair.survey import survey
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.node.storage.side_files.identity_files import heal_identity
 
 SAMPLE = Path(__file__).with_name("checked-metadata-1")
 

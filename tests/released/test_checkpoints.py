@@ -2,15 +2,15 @@
 
 import pytest
 
-from raftlog.client.errors import ClientError
-from raftlog.records.captured.checkpoints import (
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.records.captured.checkpoints import (
     Checkpoint,
     Heartbeat,
     checkpoint_key,
     decode_progress,
     heartbeat_key,
 )
-from raftlog.records.captured.definitions import decode_definition
+from raftlog.clients.records.captured.definitions import decode_definition
 from tests.released.test_capture_additions import values_in
 
 

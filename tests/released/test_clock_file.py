@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from raftlog.server.clock.saved_time import SavedTime, read_saved_time
-from raftlog.storage.disk.files import OsFiles
+from raftlog.node.server.clock.saved_time import SavedTime, read_saved_time
+from raftlog.node.storage.disk.files import OsFiles
 
 
 def test_the_time_of_the_last_run():

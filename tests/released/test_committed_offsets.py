@@ -6,8 +6,8 @@ It has the keys and values of two records of `__consumer_offsets`, in hexadecima
 import uuid
 from pathlib import Path
 
-from raftlog.core.coordinators.groups.codec import decode
-from raftlog.core.coordinators.groups.records import OffsetKey, OffsetValue
+from raftlog.node.core.coordinators.groups.codec import decode
+from raftlog.node.core.coordinators.groups.records import OffsetKey, OffsetValue
 
 SAMPLE = Path(__file__).with_name("offset-topic-id-1") / "records.tsv"
 TOPIC_ID = uuid.UUID("fdad90d7-a035-4251-9ffd-9081d8945242")

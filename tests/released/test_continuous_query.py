@@ -10,13 +10,14 @@ from pathlib import Path
 
 from confluent_kafka import TopicPartition
 
-from raftlog import Admin, Record, ids
-from raftlog.admin.queries.groups import Commit
-from raftlog.jobs.query.position import position_in
-from raftlog.tables.client import TableClient
+from raftlog import Admin, Record
+from raftlog.base import ids
+from raftlog.clients.admin.queries.groups import Commit
+from raftlog.pipelines.jobs.query.position import position_in
+from raftlog.pipelines.tables.client import TableClient
 from raftlog.testing import Cluster
-from tests.jobs.query.judge import consumer_of
-from tests.jobs.query.runs import BY_PAGE, Pipeline, at
+from tests.pipelines.jobs.query.judge import consumer_of
+from tests.pipelines.jobs.query.runs import BY_PAGE, Pipeline, at
 from tests.waiting import WAIT_S
 
 SAMPLE = Path(__file__).with_name("continuous-query-1") / "stored.json"

@@ -25,7 +25,7 @@ from stored_cluster import ENVIRONMENT, TIMEOUT_S, reduced, unpack
 from stored_nodes import StoredNodes, relocate, rows_of, stored_database
 
 import raftlog
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import run_here
 from tests.waiting import eventually
 

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.broker.repair.history import read_history
-from raftlog.datadir.dump import Choice, dump
-from raftlog.errors import RecordsDamaged
-from raftlog.ids import TopicPartition
-from raftlog.storage.disk.files import OsFiles
-from raftlog.storage.segments.segment_checksums import Seal
-from raftlog.storage.side_files import checkpoints
-from tests.storage.storage_helpers import open_log, read_all
+from raftlog.base.errors import RecordsDamaged
+from raftlog.base.ids import TopicPartition
+from raftlog.node.broker.repair.history import read_history
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.node.storage.segments.segment_checksums import Seal
+from raftlog.node.storage.side_files import checkpoints
+from raftlog.ops.datadir.dump import Choice, dump
+from tests.node.storage.storage_helpers import open_log, read_all
 
 SAMPLE = Path(__file__).with_name("damage-1")
 

@@ -5,17 +5,17 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.client.errors import ClientError
-from raftlog.jobs.capture.state import decode_state
-from raftlog.jobs.sink.postgres.store import Database, PostgresStore
-from raftlog.jobs.sink.source.moves import not_moved
-from raftlog.jobs.sink.stores.store import LastRecord, Moved
-from raftlog.records.captured.definitions import (
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.records.captured.definitions import (
     ColumnDefinition,
     Snapshot,
     decode_definition,
     places_of,
 )
+from raftlog.pipelines.jobs.capture.state import decode_state
+from raftlog.pipelines.jobs.sink.postgres.store import Database, PostgresStore
+from raftlog.pipelines.jobs.sink.source.moves import not_moved
+from raftlog.pipelines.jobs.sink.stores.store import LastRecord, Moved
 
 TOPIC = "shop.public.orders"
 

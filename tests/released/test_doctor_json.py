@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from unittest import mock
 
-from raftlog.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
+from raftlog.ops.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
 from tests.in_process import run_here
 from tests.json_fields import check_fields
 

@@ -5,10 +5,10 @@ It has the values of two records of the metadata log, in hexadecimal.
 
 from pathlib import Path
 
-from raftlog.core.metadata.first_epochs import first_epoch
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.metadata.records import decode
-from raftlog.core.metadata.replay import apply_batch
+from raftlog.node.core.metadata.first_epochs import first_epoch
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.records import decode
+from raftlog.node.core.metadata.replay import apply_batch
 
 SAMPLE = Path(__file__).with_name("first-epochs-1") / "records.txt"
 

@@ -6,8 +6,8 @@ The sample never changes: later releases must read it.
 import shutil
 from pathlib import Path
 
-from raftlog.storage.disk.files import OsFiles
-from tests.storage.storage_helpers import open_log
+from raftlog.node.storage.disk.files import OsFiles
+from tests.node.storage.storage_helpers import open_log
 
 SAMPLE = Path(__file__).with_name("flush-mark-0")
 

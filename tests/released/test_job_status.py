@@ -5,17 +5,25 @@ No job wrote the dismissal or the reports from 0.6 on, which together have a val
 
 from pathlib import Path
 
-from raftlog.jobs.runtime.work import work_id_of
-from raftlog.lateness import Delay, Look, Span
-from raftlog.pipeline.bad_records import BadTable, Mark, table_id_of
-from raftlog.pipeline.dismissals import _marks_in
-from raftlog.pipeline.open_gaps import as_gap, gaps_in, lacking_gaps, mark_of
-from raftlog.pipeline.problems import Cause, Problem
-from raftlog.pipeline.reports import Checkpoint, JobStatus, Refill, Request, Run, Throttle, Wait
-from raftlog.pipeline.requests import request_in
-from raftlog.pipeline.status import KEY, decode
-from raftlog.pipeline.traffic import LastRefusal, Traffic
-from raftlog.protocol.batches import Record
+from raftlog.base.lateness import Delay, Look, Span
+from raftlog.base.protocol.batches import Record
+from raftlog.pipelines.jobs.runtime.work import work_id_of
+from raftlog.pipelines.pipeline.bad_records import BadTable, Mark, table_id_of
+from raftlog.pipelines.pipeline.dismissals import _marks_in
+from raftlog.pipelines.pipeline.open_gaps import as_gap, gaps_in, lacking_gaps, mark_of
+from raftlog.pipelines.pipeline.problems import Cause, Problem
+from raftlog.pipelines.pipeline.reports import (
+    Checkpoint,
+    JobStatus,
+    Refill,
+    Request,
+    Run,
+    Throttle,
+    Wait,
+)
+from raftlog.pipelines.pipeline.requests import request_in
+from raftlog.pipelines.pipeline.status import KEY, decode
+from raftlog.pipelines.pipeline.traffic import LastRefusal, Traffic
 
 SAMPLES = Path(__file__).with_name("job-status-1")
 MARK = Mark("0123456789abcdef", {0: 6}, 2)

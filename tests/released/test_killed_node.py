@@ -22,7 +22,7 @@ from stored_nodes import relocate, rows_of
 from stored_up import PORTS_PER_NODE, Running, started
 
 import raftlog
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import outcome_of
 
 KILLED = Path(__file__).with_name("killed")

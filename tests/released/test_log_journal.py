@@ -15,15 +15,15 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.datadir.full_disk import free_space
-from raftlog.datadir.journals import journal_obstacles
-from raftlog.errors import StorageError
-from raftlog.storage.disk.files import OsFiles
-from raftlog.storage.side_files import inventory
-from raftlog.storage.side_files.checkpoints import MetaProperties
+from raftlog.base.errors import StorageError
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.node.storage.side_files import inventory
+from raftlog.node.storage.side_files.checkpoints import MetaProperties
+from raftlog.ops.datadir.full_disk import free_space
+from raftlog.ops.datadir.journals import journal_obstacles
 from tests.in_process import run_here
+from tests.node.storage.storage_helpers import open_log, settings_for
 from tests.simulation.one_log.journal_sweep import start
-from tests.storage.storage_helpers import open_log, settings_for
 
 SAMPLE = Path(__file__).with_name("log-journal-1")
 WHOLE = {"flights-3": 8, "other-0": 8}

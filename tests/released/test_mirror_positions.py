@@ -4,13 +4,18 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.jobs.mirror.losses import Reason, Stop
-from raftlog.jobs.mirror.positions import Claim, StoredPositions, TopicIds, positions_topic
-from raftlog.jobs.mirror.target import LastRecord, Position
-from raftlog.jobs.mirror.target_configs import COPIED, OWN
-from raftlog.jobs.runtime.work import PossibleLoss
-from raftlog.records.identity import encode_moves, moves_in, shared_ends
-from raftlog.records.text.record_types import Consumed
+from raftlog.clients.records.identity import encode_moves, moves_in, shared_ends
+from raftlog.clients.records.text.record_types import Consumed
+from raftlog.pipelines.jobs.mirror.losses import Reason, Stop
+from raftlog.pipelines.jobs.mirror.positions import (
+    Claim,
+    StoredPositions,
+    TopicIds,
+    positions_topic,
+)
+from raftlog.pipelines.jobs.mirror.target import LastRecord, Position
+from raftlog.pipelines.jobs.mirror.target_configs import COPIED, OWN
+from raftlog.pipelines.jobs.runtime.work import PossibleLoss
 
 SAMPLE = Path(__file__).with_name("mirror-positions-1") / "records.tsv"
 STOPPED = Path(__file__).with_name("mirror-stops-1") / "records.tsv"

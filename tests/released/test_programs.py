@@ -23,7 +23,7 @@ from stored_nodes import relocate, rows_of, stored_database
 from stored_up import PORTS_PER_NODE, Running, started
 
 import raftlog
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import outcome_of, run_here
 
 FORMER_PORT = 23400

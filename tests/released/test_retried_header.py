@@ -5,8 +5,8 @@ from uuid import UUID
 
 import msgspec
 
-from raftlog.records.dead_letters import names
-from raftlog.records.dead_letters.letters import Position
+from raftlog.clients.records.dead_letters import names
+from raftlog.clients.records.dead_letters.letters import Position
 
 SAMPLE = Path(__file__).with_name("retried-header-1") / "header.tsv"
 TOPIC_ID = UUID("0f6c1d0a5b7e4c39a1d2e3f405162738")

@@ -11,7 +11,7 @@ import pytest
 
 from raftlog import Admin, Record
 from raftlog.testing import Cluster
-from tests.jobs.query.runs import Pipeline
+from tests.pipelines.jobs.query.runs import Pipeline
 from tests.released.releases import python_of
 from tests.released.stored_group import WITHOUT_COMPACTION
 from tests.waiting import WAIT_S

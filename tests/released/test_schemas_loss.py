@@ -7,8 +7,8 @@ It has the schema with id 1, and then that record.
 
 from pathlib import Path
 
-from raftlog.protocol.batches import decode_batch
-from raftlog.registry.state import State
+from raftlog.base.protocol.batches import decode_batch
+from raftlog.clients.registry.state import State
 
 SAMPLE = Path(__file__).with_name("schemas-loss-1") / "00000000000000000000.log"
 

@@ -6,14 +6,14 @@ The samples never change: later releases must read them.
 import uuid
 from pathlib import Path
 
-from raftlog.core.replication.set_aside_rules import Cause, Reason
-from raftlog.ids import NO_LEADER_EPOCH, TopicPartition
-from raftlog.local.up.last_start import read_last_start
-from raftlog.local.up.running import has_been_ready
-from raftlog.quorum.repair.recovered import Recovery
-from raftlog.storage.directories import set_aside_logs
-from raftlog.storage.disk.files import OsFiles
-from raftlog.storage.side_files import checkpoints, inventory
+from raftlog.base.ids import NO_LEADER_EPOCH, TopicPartition
+from raftlog.node.core.replication.set_aside_rules import Cause, Reason
+from raftlog.node.quorum.repair.recovered import Recovery
+from raftlog.node.storage.directories import set_aside_logs
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.node.storage.side_files import checkpoints, inventory
+from raftlog.ops.local.up.last_start import read_last_start
+from raftlog.ops.local.up.running import has_been_ready
 
 SAMPLES = Path(__file__).with_name("side-files-1")
 

@@ -3,10 +3,10 @@
 import time
 
 from raftlog import Admin, Record
-from raftlog.admin.queries.groups import Commit, commit_offsets, is_copy
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.queries.groups import Commit, commit_offsets, is_copy
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
 from raftlog.testing import Cluster
 
 SAMPLE = 'raftlog sink {"table":"0badcafe","caught_up_ms":%d}'

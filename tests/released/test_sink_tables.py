@@ -11,10 +11,10 @@
 `open-records-1` has a table of bad records with `open_from`, in all three formats.
 
 `sink-filenode-1` has a row of `raftlog_sinks` with the table's OID and file. Only a database can
-check those, so its test is in tests/jobs/sink/postgres/test_sink.py.
+check those, so its test is in tests/pipelines/jobs/sink/postgres/test_sink.py.
 
 `sink-sample-1` has such a row with the digest of sampled keys, and a loss. Its test is in
-tests/jobs/sink/postgres/test_deleted_rows.py.
+tests/pipelines/jobs/sink/postgres/test_deleted_rows.py.
 
 `txn-count-1` has a Delta table whose commits say how many `txn` actions they have.
 """
@@ -29,15 +29,15 @@ import pyarrow as pa
 import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
-from raftlog.client.errors import ClientError
-from raftlog.jobs.sink.postgres.store import Database, PostgresStore
-from raftlog.jobs.sink.stores.delta import DeltaStore
-from raftlog.jobs.sink.stores.iceberg import IcebergStore
-from raftlog.jobs.sink.stores.layout import Fields, Layout, Provenance
-from raftlog.jobs.sink.stores.store import State
-from raftlog.records.schemas.codec import Schema
-from raftlog.tables.changes.layout import ChangeLayout, Column
-from raftlog.tables.lake_partitions import PartitionField
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.records.schemas.codec import Schema
+from raftlog.pipelines.jobs.sink.postgres.store import Database, PostgresStore
+from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore
+from raftlog.pipelines.jobs.sink.stores.iceberg import IcebergStore
+from raftlog.pipelines.jobs.sink.stores.layout import Fields, Layout, Provenance
+from raftlog.pipelines.jobs.sink.stores.store import State
+from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column
+from raftlog.pipelines.tables.lake_partitions import PartitionField
 
 TOPIC_ID = "7e010297-3d74-ad0e-ff38-e1ee4892caaa"
 VALUES = pa.struct(

@@ -7,10 +7,10 @@ import uuid
 from dataclasses import astuple
 from pathlib import Path
 
-from raftlog.core.metadata import records as r
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.metadata.replay import apply_batch
-from raftlog.quorum.disk.snapshots import decode_snapshot
+from raftlog.node.core.metadata import records as r
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.replay import apply_batch
+from raftlog.node.quorum.disk.snapshots import decode_snapshot
 
 SAMPLE = (
     Path(__file__).with_name("snapshot-history-1") / "00000000000000000009-0000000001.checkpoint"

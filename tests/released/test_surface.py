@@ -20,10 +20,10 @@ from raftlog_cli.main import make_app
 
 import raftlog.testing
 import raftlog.types
-from raftlog.config import client_metrics, group, ignored, node, topic
-from raftlog.jobs.sink.stores.store import TOPIC_ID
-from raftlog.pipeline.problems import Cause
-from raftlog.tables.columns import OF_RECORD, TOPIC_PARTITION
+from raftlog.base.config import client_metrics, group, ignored, node, topic
+from raftlog.pipelines.jobs.sink.stores.store import TOPIC_ID
+from raftlog.pipelines.pipeline.problems import Cause
+from raftlog.pipelines.tables.columns import OF_RECORD, TOPIC_PARTITION
 from raftlog.testing import plugin
 
 RECORD = Path(__file__).with_name("surface.txt")

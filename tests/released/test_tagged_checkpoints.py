@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.errors import StorageError
-from raftlog.ids import TopicPartition
-from raftlog.storage.disk.files import OsFiles
-from raftlog.storage.side_files import checkpoints
+from raftlog.base.errors import StorageError
+from raftlog.base.ids import TopicPartition
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.node.storage.side_files import checkpoints
 
 SAMPLES = Path(__file__).with_name("tagged-checkpoints-1")
 EPOCHS = SAMPLES / "orders-0" / checkpoints.LEADER_EPOCHS

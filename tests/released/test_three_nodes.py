@@ -24,7 +24,7 @@ from stored_cluster import (
 )
 from stored_nodes import StoredNodes, relocate, rows_of
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import run_here
 
 FIRST_TIME_MS = 1_798_000_000_000

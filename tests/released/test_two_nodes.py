@@ -28,7 +28,7 @@ from stored_cluster import (
     unpack,
 )
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import run_here
 from tests.waiting import eventually
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pyarrow as pa
 
-from raftlog.tables.sampling import Survey
-from raftlog.tables.unpacking import RAW
+from raftlog.pipelines.tables.sampling import Survey
+from raftlog.pipelines.tables.unpacking import RAW
 
 SAMPLE = Path(__file__).with_name("types-header-1") / "record.tsv"
 

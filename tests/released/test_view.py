@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin, Record
-from raftlog.admin.queries.groups import Commit
-from raftlog.ids import TopicPartition
-from raftlog.jobs.query.position import position_in
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.queries.groups import Commit
+from raftlog.pipelines.jobs.query.position import position_in
 from raftlog.testing import Cluster
-from tests.jobs.query.runs import Pipeline
+from tests.pipelines.jobs.query.runs import Pipeline
 from tests.released.stored_group import WITHOUT_COMPACTION, load_group
 from tests.waiting import WAIT_S
 

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.records.dead_letters import names
-from raftlog.records.due_times import due_ms_in
-from raftlog.records.text.record_types import Consumed
-from raftlog.records.waiting_jobs import TopicIds, WaitingJob, wait_end_ms
+from raftlog.clients.records.dead_letters import names
+from raftlog.clients.records.due_times import due_ms_in
+from raftlog.clients.records.text.record_types import Consumed
+from raftlog.clients.records.waiting_jobs import TopicIds, WaitingJob, wait_end_ms
 
 IDS = {1: TopicIds(), 2: TopicIds("0123456789abcdef" * 2, "fedcba9876543210" * 2)}
 WRITTEN_MS = 1_700_000_000_000

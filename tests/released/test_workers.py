@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin, work
-from raftlog.admin.holdups import Holdup, Presence
-from raftlog.admin.queries.groups import Commit, commit_offsets
-from raftlog.ids import TopicPartition
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.holdups import Holdup, Presence
+from raftlog.clients.admin.queries.groups import Commit, commit_offsets
 from raftlog.testing import Cluster
 from raftlog.types import JobRecord
 from tests.in_process import run_here

@@ -3,8 +3,8 @@
 import uuid
 from pathlib import Path
 
-from raftlog.slices import at_once
-from raftlog.storage.side_files.write_times import WRITE_TIMES_FILE, Mark, parse_marks
+from raftlog.base.slices import at_once
+from raftlog.node.storage.side_files.write_times import WRITE_TIMES_FILE, Mark, parse_marks
 
 
 def test_the_marks_of_a_log():

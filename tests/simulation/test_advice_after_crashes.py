@@ -7,14 +7,14 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.replica_reads import ReplicaRead, ReplicaReads
-from raftlog.core.metadata.history import Elections
-from raftlog.errors import ErrorCode
+from raftlog.base.errors import ErrorCode
+from raftlog.node.broker.replication.replica_reads import ReplicaRead, ReplicaReads
+from raftlog.node.core.metadata.history import Elections
 from raftlog.testing.simulation import virtual_time
+from tests.node.storage.storage_helpers import append, batch
 from tests.simulation.one_log.journal_sweep import flip
 from tests.simulation.quorum.operated import OperatedCluster
 from tests.simulation.test_stray_logs import ORDERS, delete, findings, left, move
-from tests.storage.storage_helpers import append, batch
 
 DURABLE = {"log.flush.interval.messages": "1"}
 SHARED = DURABLE | {"log.flush.shared.disk": "box"}
@@ -52,7 +52,7 @@ def test_an_uncommitted_tail_is_set_aside_only_without_proof(settings: dict[str,
         await cluster.run(1)
         await cluster.write("orders", b"later")
         await asyncio.gather(cluster.kill(1), cluster.kill(2))
-        with mock.patch("raftlog.controller.recovery.logger") as logger:
+        with mock.patch("raftlog.node.controller.recovery.logger") as logger:
             await cluster.run(1, 2, 3)
             await asyncio.sleep(5)
         assert ("no committed record was lost" in str(logger.mock_calls)) == bool(settings)
@@ -81,7 +81,9 @@ def test_one_disk_alone_does_not_prove_that_a_tail_was_uncommitted() -> None:
         assert await cluster.read("orders") == [b"order"]
         assert "log restore" in str(findings(cluster))
 
-    with mock.patch("raftlog.storage.journal.writer.WriteAheadJournal.save", return_value=False):
+    with mock.patch(
+        "raftlog.node.storage.journal.writer.WriteAheadJournal.save", return_value=False
+    ):
         virtual_time.run(main())
 
 
@@ -145,5 +147,7 @@ def test_intact_records_that_a_start_cuts_off_are_named_if_the_leader_lacks_them
             tail
         )
 
-    with mock.patch("raftlog.storage.journal.writer.WriteAheadJournal.save", return_value=False):
+    with mock.patch(
+        "raftlog.node.storage.journal.writer.WriteAheadJournal.save", return_value=False
+    ):
         virtual_time.run(main())

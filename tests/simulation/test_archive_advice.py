@@ -12,10 +12,10 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from raftlog.core.archive.owners import Link, Token, may_take_back, refusal
-from raftlog.doctor.checks.archive import check_archive
-from raftlog.protocol.archive_questions import NOW, OWNER, TAKE_LOSSES, ArchiveAnswer
-from raftlog.storage.archive.archived_cluster import add_link, take_over
+from raftlog.base.protocol.archive_questions import NOW, OWNER, TAKE_LOSSES, ArchiveAnswer
+from raftlog.node.core.archive.owners import Link, Token, may_take_back, refusal
+from raftlog.node.storage.archive.archived_cluster import add_link, take_over
+from raftlog.ops.doctor.checks.archive import check_archive
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreFault
 from tests.simulation.cluster import transactional

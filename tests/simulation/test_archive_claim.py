@@ -10,17 +10,17 @@ from uuid import UUID
 
 import pytest
 
-from raftlog.broker.archive.claim import Refused
-from raftlog.broker.archive.manager import ArchiveManager
-from raftlog.broker.archive.renewals import LINKS_KEPT
-from raftlog.core.archive.objects import topic_folder
-from raftlog.core.archive.owners import link_key, tokens_of
-from raftlog.core.archive.state import DeletedTopic, Head, Stamp, encode_note
-from raftlog.core.metadata.records import RESOURCE_BROKER
-from raftlog.errors import StoreError
-from raftlog.protocol.apis import ApiKey
-from raftlog.slices import at_once
-from raftlog.storage.archive.archived_cluster import (
+from raftlog.base.errors import StoreError
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.slices import at_once
+from raftlog.node.broker.archive.claim import Refused
+from raftlog.node.broker.archive.manager import ArchiveManager
+from raftlog.node.broker.archive.renewals import LINKS_KEPT
+from raftlog.node.core.archive.objects import topic_folder
+from raftlog.node.core.archive.owners import link_key, tokens_of
+from raftlog.node.core.archive.state import DeletedTopic, Head, Stamp, encode_note
+from raftlog.node.core.metadata.records import RESOURCE_BROKER
+from raftlog.node.storage.archive.archived_cluster import (
     link_numbers,
     read_deleted,
     read_owner,

@@ -15,22 +15,22 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from raftlog.broker.archive import snapshots, unexpected
-from raftlog.broker.archive.report import report
-from raftlog.client.errors import InvalidArgument
-from raftlog.core.archive import state
-from raftlog.core.archive.backups import BACKUPS, HEAD, Head
-from raftlog.core.archive.catalog import Catalog
-from raftlog.core.archive.envelope import pack, seal, unpack
-from raftlog.core.archive.objects import MANIFEST
-from raftlog.core.archive.progress import PROGRESS, Progress
-from raftlog.core.archive.state import DELETED, STATES
-from raftlog.errors import ObjectDamaged, StoreError
-from raftlog.protocol.archive_report import UNEXPECTED
-from raftlog.protocol.messages import ApiKey
-from raftlog.slices import at_once
-from raftlog.storage.archive.archived_cluster import note_keys
-from raftlog.storage.stores.limits import FIRST_BYTES, get_limited
+from raftlog.base.errors import ObjectDamaged, StoreError
+from raftlog.base.protocol.archive_report import UNEXPECTED
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.base.slices import at_once
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.node.broker.archive import snapshots, unexpected
+from raftlog.node.broker.archive.report import report
+from raftlog.node.core.archive import state
+from raftlog.node.core.archive.backups import BACKUPS, HEAD, Head
+from raftlog.node.core.archive.catalog import Catalog
+from raftlog.node.core.archive.envelope import pack, seal, unpack
+from raftlog.node.core.archive.objects import MANIFEST
+from raftlog.node.core.archive.progress import PROGRESS, Progress
+from raftlog.node.core.archive.state import DELETED, STATES
+from raftlog.node.storage.archive.archived_cluster import note_keys
+from raftlog.node.storage.stores.limits import FIRST_BYTES, get_limited
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_archived_backups import INTERVAL_S, put
@@ -167,7 +167,7 @@ async def test_a_purge_that_fails_holds_up_no_other(scene: Scene) -> None:
         StoreFault.DOWN, only=lambda method, key: method == "put" and key.endswith(tuple(failing))
     )
     # The one that works comes last.
-    with mock.patch("raftlog.broker.archive.deleted_topics.note_keys", return_value=keys):
+    with mock.patch("raftlog.node.broker.archive.deleted_topics.note_keys", return_value=keys):
         await scene.until(
             lambda: (
                 sum(key.startswith(DELETED) for key in scene.store.objects) == 5
@@ -197,7 +197,7 @@ async def test_an_unexpected_error_is_shown_and_logged_once(scene: Scene, target
         ]
 
     await scene.create()
-    with mock.patch(f"raftlog.broker.archive.{target}", side_effect=KeyError("bug")) as broken:
+    with mock.patch(f"raftlog.node.broker.archive.{target}", side_effect=KeyError("bug")) as broken:
         await scene.write(1)
         await add_topic(scene, "plain")
         await scene.until(lambda: broken.call_count > 10)

@@ -12,14 +12,14 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from raftlog.broker.archive.checks import CHECK_INTERVALS
-from raftlog.broker.archive.history import History
-from raftlog.core.archive.backups import BACKUPS, HEAD
-from raftlog.core.archive.progress import PROGRESS
-from raftlog.core.archive.records import SegmentUpdated
-from raftlog.core.archive.segments import SegmentState
-from raftlog.errors import StoreError
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.errors import StoreError
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.broker.archive.checks import CHECK_INTERVALS
+from raftlog.node.broker.archive.history import History
+from raftlog.node.core.archive.backups import BACKUPS, HEAD
+from raftlog.node.core.archive.progress import PROGRESS
+from raftlog.node.core.archive.records import SegmentUpdated
+from raftlog.node.core.archive.segments import SegmentState
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds
 from tests.simulation.cluster.archive import scenes

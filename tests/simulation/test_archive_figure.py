@@ -12,16 +12,16 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive import shutdown_report
-from raftlog.broker.archive.claim import archive_coordinator_of
-from raftlog.broker.archive.renewals import CLAIMING
-from raftlog.broker.archive.report import report, unarchived_ms
-from raftlog.doctor.checks.archive import archive_notes, check_archive
-from raftlog.doctor.facts import Facts
-from raftlog.protocol.archive_report import LEFT_NOTHING
-from raftlog.protocol.messages import ApiKey
-from raftlog.slices import at_once
-from raftlog.storage.archive.archived_cluster import read_state, take_over
+from raftlog.base.protocol.archive_report import LEFT_NOTHING
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.base.slices import at_once
+from raftlog.node.broker.archive import shutdown_report
+from raftlog.node.broker.archive.claim import archive_coordinator_of
+from raftlog.node.broker.archive.renewals import CLAIMING
+from raftlog.node.broker.archive.report import report, unarchived_ms
+from raftlog.node.storage.archive.archived_cluster import read_state, take_over
+from raftlog.ops.doctor.checks.archive import archive_notes, check_archive
+from raftlog.ops.doctor.facts import Facts
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.backup import read_backup
 from tests.simulation.cluster.archive.scenes import (

@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from raftlog.core.archive.backups import BACKUPS, HEAD
-from raftlog.core.archive.progress import PROGRESS
-from raftlog.core.archive.state import STATES
-from raftlog.core.archive.takes import TAKES
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.protocol.messages import ApiKey
-from raftlog.storage.archive.archived_cluster import take_over
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.core.archive.backups import BACKUPS, HEAD
+from raftlog.node.core.archive.progress import PROGRESS
+from raftlog.node.core.archive.state import STATES
+from raftlog.node.core.archive.takes import TAKES
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.storage.archive.archived_cluster import take_over
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.backup import Backup, read_backup
 from tests.simulation.cluster.archive.run import is_outage

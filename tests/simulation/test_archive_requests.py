@@ -11,10 +11,10 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from raftlog.broker.archive.renewals import CLAIMING
-from raftlog.core.archive.owners import link_key
-from raftlog.slices import at_once
-from raftlog.storage.archive.archived_cluster import add_link, read_owner, take_over
+from raftlog.base.slices import at_once
+from raftlog.node.broker.archive.renewals import CLAIMING
+from raftlog.node.core.archive.owners import link_key
+from raftlog.node.storage.archive.archived_cluster import add_link, read_owner, take_over
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import BROKER_CONFIGS, TOPIC, Scene, on_stage
 from tests.simulation.test_archive_histories import PLAIN, backup_of, records_of

@@ -13,17 +13,17 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive import partition_backup as copying
-from raftlog.core.archive.backups import BACKUPS, HEAD, Head, backup_key, parse_key
-from raftlog.core.archive.progress import PROGRESS, PartitionPosition, positions_of
-from raftlog.core.archive.status import PartitionStatus
-from raftlog.ids import TRANSACTION_STATE_TOPIC, TopicPartition
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey
-from raftlog.restore.sources import read_whole
-from raftlog.slices import at_once
-from raftlog.storage.archive.archived_backups import list_backups, read_head, read_reports
-from raftlog.storage.compaction.compaction_round import CompactionRound
+from raftlog.base.ids import TRANSACTION_STATE_TOPIC, TopicPartition
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.base.slices import at_once
+from raftlog.node.broker.archive import partition_backup as copying
+from raftlog.node.core.archive.backups import BACKUPS, HEAD, Head, backup_key, parse_key
+from raftlog.node.core.archive.progress import PROGRESS, PartitionPosition, positions_of
+from raftlog.node.core.archive.status import PartitionStatus
+from raftlog.node.storage.archive.archived_backups import list_backups, read_head, read_reports
+from raftlog.node.storage.compaction.compaction_round import CompactionRound
+from raftlog.ops.restore.sources import read_whole
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.seeds import seeds, sized
 from tests.simulation.cluster.archive.scenes import (

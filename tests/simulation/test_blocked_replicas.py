@@ -10,7 +10,7 @@ import random
 
 import pytest
 
-from raftlog.ids import NO_NODE
+from raftlog.base.ids import NO_NODE
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster

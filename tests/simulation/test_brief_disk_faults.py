@@ -8,12 +8,12 @@ import random
 
 import pytest
 
-from raftlog.errors import KafkaStorageError
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.quorum.disk.sync_mark import MARK_FILE
-from raftlog.quorum.quorum import REPORT_MS, Quorum
-from raftlog.storage.manager import LogManager
+from raftlog.base.errors import KafkaStorageError
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.node.quorum.disk.sync_mark import MARK_FILE
+from raftlog.node.quorum.quorum import REPORT_MS, Quorum
+from raftlog.node.storage.manager import LogManager
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
 from tests.simulation.cluster.clients import Admin

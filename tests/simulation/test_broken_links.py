@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.follower import followed_partition
+from raftlog.node.broker.replication.follower import followed_partition
 from tests.seeds import sized
 from tests.simulation.cluster.link_runs import HOLD_S, run_breakage
 from tests.simulation.cluster.link_scenes import OTHER, SCENES, LostEarlyAcks

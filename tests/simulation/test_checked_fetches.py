@@ -7,10 +7,10 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.leader import fetch_service
-from raftlog.errors import ErrorCode
-from raftlog.protocol.batches import HEADER_BYTES, iterate_headers
-from raftlog.storage.damage import batch_checks
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.batches import HEADER_BYTES, iterate_headers
+from raftlog.node.broker.replication.leader import fetch_service
+from raftlog.node.storage.damage import batch_checks
 from tests.simulation.cluster.archive.scenes import BATCH_BYTES, TOPIC, Scene, on_stage
 from tests.simulation.test_readers_after_damage import LOCAL, forget_damage_errors
 

@@ -12,11 +12,11 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.replica_manager import ReplicaManager
-from raftlog.chaos.checking.histories import Verdict
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.metadata.records import NoOpRecord
-from raftlog.core.metadata.replay import Replay
+from raftlog.node.broker.replication.replica_manager import ReplicaManager
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.records import NoOpRecord
+from raftlog.node.core.metadata.replay import Replay
+from raftlog.ops.chaos.checking.histories import Verdict
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
 from raftlog.testing.simulation.shrink import checkers_of, shrink

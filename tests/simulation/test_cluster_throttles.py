@@ -7,9 +7,9 @@ import random
 
 import pytest
 
-from raftlog.ids import TopicPartition
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster

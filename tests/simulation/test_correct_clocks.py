@@ -7,14 +7,14 @@ from unittest import mock
 
 import pytest
 
-from raftlog.doctor.checks.clocks import check_clocks
-from raftlog.doctor.facts import Facts
-from raftlog.errors import ErrorCode
-from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import Fields
-from raftlog.storage.log.log import Log
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import GROUP_METADATA_TOPIC, TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import Fields
+from raftlog.node.storage.log.log import Log
+from raftlog.ops.doctor.checks.clocks import check_clocks
+from raftlog.ops.doctor.facts import Facts
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.quorum.operated import OperatedCluster
 

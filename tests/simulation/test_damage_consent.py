@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftlog.ids import NO_NODE
+from raftlog.base.ids import NO_NODE
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.damage import consent, harms, stored
 from tests.simulation.cluster.damage.scenes import (

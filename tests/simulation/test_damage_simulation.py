@@ -11,8 +11,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.errors import StorageError
+from raftlog.base.errors import StorageError
 from raftlog.testing.simulation.memory_files import MemoryFiles
+from tests.node.storage.storage_helpers import NAME, T0, batch, new_log
 from tests.simulation.cluster.archive import run as archive_run
 from tests.simulation.cluster.damage.harms import BLOCK_BYTES, FLIP, UNREADABLE, Harm, of_file
 from tests.simulation.cluster.damage.scenes import SCENES, Scene
@@ -21,7 +22,6 @@ from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.likely_seeds import is_caught
 from tests.simulation.cluster.mutants import MUTANTS
 from tests.simulation.cluster.simulate import simulate
-from tests.storage.storage_helpers import NAME, T0, batch, new_log
 
 pytestmark = pytest.mark.usefixtures("quiet")
 

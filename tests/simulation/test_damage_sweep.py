@@ -14,11 +14,11 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import iterate_headers
-from raftlog.storage.side_files import checkpoints
-from raftlog.storage.side_files.flush_marks import FLUSH_MARK
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import iterate_headers
+from raftlog.node.broker.repair.scrubber import Selection
+from raftlog.node.storage.side_files import checkpoints
+from raftlog.node.storage.side_files.flush_marks import FLUSH_MARK
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, cells_of, damage
 from tests.simulation.damage.lived import (

@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from raftlog.broker.cluster.first_brokers import NEXT_BROKER_WAIT_MS
-from raftlog.broker.cluster.internal_replicas import SETTLED_MS
-from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.ids import GROUP_METADATA_TOPIC, TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.broker.cluster.first_brokers import NEXT_BROKER_WAIT_MS
+from raftlog.node.broker.cluster.internal_replicas import SETTLED_MS
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.quorum.operated import OperatedCluster
 

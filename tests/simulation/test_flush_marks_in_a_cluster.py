@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftlog.storage.segments.segment import Segment
-from raftlog.storage.side_files import flush_marks
+from raftlog.node.storage.segments.segment import Segment
+from raftlog.node.storage.side_files import flush_marks
 from raftlog.testing.simulation.schedule import Fault
 from tests.simulation.cluster.mutants import MUTANTS, hunt
 from tests.simulation.cluster.plans import Plan

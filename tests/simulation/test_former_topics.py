@@ -7,9 +7,9 @@ import functools
 
 import pytest
 
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.apis import ApiKey
-from raftlog.storage.side_files import checkpoints
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.network.peers import PeerConnection
+from raftlog.node.storage.side_files import checkpoints
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.lived import (
     COMPACTED,

@@ -10,12 +10,8 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive.claim import archive_coordinator_of
-from raftlog.broker.archive.freeing import PREVIEW_BYTES_MAX
-from raftlog.broker.archive.recorder import Recorder
-from raftlog.doctor.checks.archive import check_archive
-from raftlog.errors import InvalidRequest, StoreFull
-from raftlog.protocol.archive_questions import (
+from raftlog.base.errors import InvalidRequest, StoreFull
+from raftlog.base.protocol.archive_questions import (
     FREE,
     FREE_RESTORE_POINTS,
     FREE_UNNEEDED,
@@ -23,11 +19,15 @@ from raftlog.protocol.archive_questions import (
     FREED,
     ArchiveAnswer,
 )
-from raftlog.protocol.messages import ApiKey
-from raftlog.restore.topics import Selection
-from raftlog.storage.archive.archived_restore_points import list_restore_points
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.base.text.display import iso_time
+from raftlog.node.broker.archive.claim import archive_coordinator_of
+from raftlog.node.broker.archive.freeing import PREVIEW_BYTES_MAX
+from raftlog.node.broker.archive.recorder import Recorder
+from raftlog.node.storage.archive.archived_restore_points import list_restore_points
+from raftlog.ops.doctor.checks.archive import check_archive
+from raftlog.ops.restore.topics import Selection
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
-from raftlog.text.display import iso_time
 from tests.simulation.cluster.archive.backup import read_backup
 from tests.simulation.cluster.archive.programs import COPIED, TIERED, Program
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
@@ -317,7 +317,7 @@ async def test_what_does_not_fit_into_the_preview_stays(scene: Scene) -> None:
     restore_points, topic, _ = (await answer(scene, FREEABLE)).lines
     keys = scene.keys(".log")
     with mock.patch(
-        "raftlog.broker.archive.freeing.PREVIEW_BYTES_MAX", len(restore_points + topic) + 10
+        "raftlog.node.broker.archive.freeing.PREVIEW_BYTES_MAX", len(restore_points + topic) + 10
     ):
         preview = await answer(scene, FREEABLE)
     assert "broker 1 has 1 more" in preview.lines[-1]

@@ -10,10 +10,10 @@ import asyncio
 
 import pytest
 
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.protocol.batches import iterate_headers
-from raftlog.storage.side_files import checkpoints
-from raftlog.storage.side_files.inventory import INVENTORY
+from raftlog.base.protocol.batches import iterate_headers
+from raftlog.node.broker.repair.scrubber import Selection
+from raftlog.node.storage.side_files import checkpoints
+from raftlog.node.storage.side_files.inventory import INVENTORY
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.test_readers_after_damage import forget_damage_errors
 

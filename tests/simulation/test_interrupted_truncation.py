@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from raftlog.ids import TopicPartition
-from raftlog.storage.log.log import Log
+from raftlog.base.ids import TopicPartition
+from raftlog.node.storage.log.log import Log
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import hung_disks
 from tests.simulation.cluster.checkers import Watch

@@ -6,10 +6,10 @@ from unittest import mock
 
 import pytest
 
-from raftlog.storage.journal import ownership, replay, writer
-from raftlog.storage.journal.tickets import Ticket
-from raftlog.storage.log.flushing import LogFlusher
-from raftlog.storage.side_files.inventory import Inventory
+from raftlog.node.storage.journal import ownership, replay, writer
+from raftlog.node.storage.journal.tickets import Ticket
+from raftlog.node.storage.log.flushing import LogFlusher
+from raftlog.node.storage.side_files.inventory import Inventory
 from tests.simulation.one_log.journal_sweep import (
     OPERATIONS,
     first_failure,

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 import raftlog
-from raftlog.background import lasting, repeat
-from raftlog.broker.repair.scrubber import Scrubber
-from raftlog.broker.replication.replica_manager import ReplicaManager
+from raftlog.base.background import lasting, repeat
+from raftlog.node.broker.repair.scrubber import Scrubber
+from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster

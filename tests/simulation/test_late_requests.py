@@ -13,10 +13,10 @@ from typing import Any
 
 import pytest
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.network.peers import PeerConnection
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster

@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.storage.manager import LogManager
+from raftlog.node.storage.manager import LogManager
 from tests.simulation.cluster.clients import Producer
 from tests.simulation.cluster.damage import harms
 from tests.simulation.cluster.damage.harms import Harm

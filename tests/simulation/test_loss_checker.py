@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.batches import Record, encode_batch
 from tests.simulation.cluster.disks import CaselessMounts, Disk
 from tests.simulation.cluster.operating import losses, segments
 from tests.simulation.cluster.operating.losses import Losses, Place

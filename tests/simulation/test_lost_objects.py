@@ -11,11 +11,11 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive import snapshots
-from raftlog.core.archive.catalog import SNAPSHOT_KEY
-from raftlog.core.archive.objects import INDEXES, LOG, MANIFEST, key_of
-from raftlog.core.archive.takes import TAKES
-from raftlog.restore.topics import Selection
+from raftlog.node.broker.archive import snapshots
+from raftlog.node.core.archive.catalog import SNAPSHOT_KEY
+from raftlog.node.core.archive.objects import INDEXES, LOG, MANIFEST, key_of
+from raftlog.node.core.archive.takes import TAKES
+from raftlog.ops.restore.topics import Selection
 from raftlog.testing.simulation.memory_store import MemoryStore
 from tests.simulation.cluster.archive.programs import Program
 from tests.simulation.cluster.archive.restored import restore

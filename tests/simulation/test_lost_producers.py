@@ -7,13 +7,13 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive import lost_producers
-from raftlog.broker.archive.manager import RESTORING
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.errors import ErrorCode
-from raftlog.protocol.archive_report import OUTAGE
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.archive_report import OUTAGE
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.broker.archive import lost_producers
+from raftlog.node.broker.archive.manager import RESTORING
+from raftlog.node.broker.repair.scrubber import Selection
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import BATCH_BYTES, T0, TOPIC, Scene, on_stage
 from tests.simulation.cluster.damage.harms import FLIP, MISSING, Harm

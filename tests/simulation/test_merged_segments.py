@@ -11,13 +11,13 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive.merges import Merges
-from raftlog.core.archive.merging import is_merged
-from raftlog.core.archive.objects import LOG, key_of
-from raftlog.core.archive.segments import RemotePartition, RemoteSegment
-from raftlog.core.metadata.features import RESTORE_POINTS_FEATURE
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.server.broker_role import BrokerRole
+from raftlog.node.broker.archive.merges import Merges
+from raftlog.node.core.archive.merging import is_merged
+from raftlog.node.core.archive.objects import LOG, key_of
+from raftlog.node.core.archive.segments import RemotePartition, RemoteSegment
+from raftlog.node.core.metadata.features import RESTORE_POINTS_FEATURE
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.server.broker_role import BrokerRole
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import BATCH_BYTES, T0, TOPIC, Scene, on_stage
 from tests.simulation.cluster.planting import around

@@ -10,11 +10,11 @@ import random
 
 import pytest
 
-from raftlog.core.metadata import records as r
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.quorum import own_snapshots
-from raftlog.quorum.disk.snapshots import SnapshotWriter, decode_snapshot
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.node.core.metadata import records as r
+from raftlog.node.quorum import own_snapshots
+from raftlog.node.quorum.disk.snapshots import SnapshotWriter, decode_snapshot
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster

@@ -10,17 +10,17 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.broker.repair import scrubber
-from raftlog.core.coordinators.share.records import SharePartition
-from raftlog.errors import ErrorCode, PolicyViolation
-from raftlog.ids import TopicPartition
-from raftlog.network.connection import RequestContext
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.acls import Operation, PatternType, Permission, ResourceType
-from raftlog.protocol.batches import Record, encode_batch, iterate_headers
-from raftlog.protocol.messages import ApiKey, Fields
-from raftlog.restore.expiry import expired_topics
-from raftlog.restore.topics import Selection
+from raftlog.base.errors import ErrorCode, PolicyViolation
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.acls import Operation, PatternType, Permission, ResourceType
+from raftlog.base.protocol.batches import Record, encode_batch, iterate_headers
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.broker.repair import scrubber
+from raftlog.node.core.coordinators.share.records import SharePartition
+from raftlog.node.network.connection import RequestContext
+from raftlog.node.network.peers import PeerUnreachable
+from raftlog.ops.restore.expiry import expired_topics
+from raftlog.ops.restore.topics import Selection
 from tests.seeds import seeds
 from tests.simulation.cluster import mirror_runs, permissions
 from tests.simulation.cluster.archive.restored import restore

@@ -8,10 +8,10 @@ from random import Random
 
 import pytest
 
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.quorum.operated import OperatedCluster
 

@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.errors import ErrorCode
+from raftlog.base.errors import ErrorCode
 from tests.simulation.cluster import consumers
 from tests.simulation.cluster.clients import Gone
 from tests.simulation.cluster.history import Recorder

@@ -12,10 +12,10 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.partitions.read_types import FetchLimits, FetchTarget
-from raftlog.ids import GROUP_METADATA_TOPIC
-from raftlog.network.connection import ServerConnection
-from raftlog.storage.reads import zero_copy
+from raftlog.base.ids import GROUP_METADATA_TOPIC
+from raftlog.node.broker.replication.partitions.read_types import FetchLimits, FetchTarget
+from raftlog.node.network.connection import ServerConnection
+from raftlog.node.storage.reads import zero_copy
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_files import MemoryFile
 from tests.seeds import seeds

@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.core.log.producers import EndMarker
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import HEADER_BYTES, Record, encode_batch, iterate_headers
-from raftlog.storage.damage.inspection import MISSING_REASON
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import HEADER_BYTES, Record, encode_batch, iterate_headers
+from raftlog.node.broker.repair.scrubber import Selection
+from raftlog.node.core.log.producers import EndMarker
+from raftlog.node.storage.damage.inspection import MISSING_REASON
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import T0, TOPIC, Scene, on_stage
 from tests.simulation.cluster.damage.harms import CUT, MISSING, Harm

@@ -6,9 +6,9 @@ import copy
 
 import pytest
 
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.datadir.recovery import StoredNode, plan_recovery, recover
-from raftlog.local.nodes.lost_quorum import notes_of
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.ops.datadir.recovery import StoredNode, plan_recovery, recover
+from raftlog.ops.local.nodes.lost_quorum import notes_of
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.quorum.test_damaged_metadata import zero_batch_with
 

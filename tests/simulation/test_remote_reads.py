@@ -10,22 +10,9 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive.archived_logs import ArchivedLogs
-from raftlog.broker.archive.cache import LOADS_MAX
-from raftlog.broker.archive.segment_objects import READING, SegmentObjects
-from raftlog.broker.replication.leader import archive_fetches
-from raftlog.broker.replication.leader.fetch_service import Fetch, FetchService
-from raftlog.broker.replication.partitions.read_types import (
-    Fetched,
-    FetchLimits,
-    FetchTarget,
-    SessionRequest,
-    SessionResponse,
-)
-from raftlog.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import (
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import (
     HEADER_BYTES,
     Compression,
     Record,
@@ -34,8 +21,21 @@ from raftlog.protocol.batches import (
     iterate_headers,
     parse_header,
 )
-from raftlog.protocol.messages import ApiKey
-from raftlog.protocol.partial_batches import without_records
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.base.protocol.partial_batches import without_records
+from raftlog.node.broker.archive.archived_logs import ArchivedLogs
+from raftlog.node.broker.archive.cache import LOADS_MAX
+from raftlog.node.broker.archive.segment_objects import READING, SegmentObjects
+from raftlog.node.broker.replication.leader import archive_fetches
+from raftlog.node.broker.replication.leader.fetch_service import Fetch, FetchService
+from raftlog.node.broker.replication.partitions.read_types import (
+    Fetched,
+    FetchLimits,
+    FetchTarget,
+    SessionRequest,
+    SessionResponse,
+)
+from raftlog.node.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import (
     BATCH_BYTES,

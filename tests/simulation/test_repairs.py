@@ -11,20 +11,20 @@ from itertools import pairwise
 
 import pytest
 
-from raftlog.broker.repair import scrubber
-from raftlog.broker.repair.other_copies import RepairSources
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.broker.replication.replica_reads import ReplicaReads
-from raftlog.core.log.placeholders import Placeholder, placeholders
-from raftlog.core.log.producers import EndMarker
-from raftlog.errors import RecordsLost, StorageError
-from raftlog.ids import TopicPartition
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch, iterate_headers
-from raftlog.storage.damage.ranges import DAMAGE_FILE
-from raftlog.storage.log.segment_replacement import RepairPostponed, SegmentReplacer
-from raftlog.storage.side_files.checkpoints import FIRST_SEGMENTS, HIGH_WATERMARKS
+from raftlog.base.errors import RecordsLost, StorageError
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch, iterate_headers
+from raftlog.node.broker.repair import scrubber
+from raftlog.node.broker.repair.other_copies import RepairSources
+from raftlog.node.broker.repair.scrubber import Selection
+from raftlog.node.broker.replication.replica_reads import ReplicaReads
+from raftlog.node.core.log.placeholders import Placeholder, placeholders
+from raftlog.node.core.log.producers import EndMarker
+from raftlog.node.network.peers import PeerConnection
+from raftlog.node.storage.damage.ranges import DAMAGE_FILE
+from raftlog.node.storage.log.segment_replacement import RepairPostponed, SegmentReplacer
+from raftlog.node.storage.side_files.checkpoints import FIRST_SEGMENTS, HIGH_WATERMARKS
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.damage.cells import Cell, damage
 from tests.simulation.damage.lived import COMPACTED, COMPACTING, PLAIN, SETTINGS, Cluster, lived

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from raftlog.errors import RecordListTooLarge
-from raftlog.quorum.engine.raft import RaftEngine
-from raftlog.quorum.voter import Voter
+from raftlog.base.errors import RecordListTooLarge
+from raftlog.node.quorum.engine.raft import RaftEngine
+from raftlog.node.quorum.voter import Voter
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster

@@ -12,21 +12,21 @@ from uuid import UUID
 
 import pytest
 
-from raftlog.broker.archive import partition_backup as copying
-from raftlog.core.archive.backups import BACKUPS
-from raftlog.core.archive.progress import PROGRESS
-from raftlog.core.archive.restore_points import RESTORE_POINTS
-from raftlog.core.archive.state import DELETED, STATES
-from raftlog.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC
-from raftlog.protocol.batches import Record, decode_records, encode_batch
-from raftlog.protocol.messages import ApiKey
-from raftlog.restore.expiry import expired_topics, expiry_notices, keeping_all
-from raftlog.restore.groups import MovedGroup
-from raftlog.restore.metadata import NewTopic
-from raftlog.restore.plan import Plan, make_plan
-from raftlog.restore.report import Findings, findings_of
-from raftlog.restore.survey import Survey, Surveyor
-from raftlog.restore.topics import Selection
+from raftlog.base.ids import GROUP_METADATA_TOPIC, REMOTE_METADATA_TOPIC
+from raftlog.base.protocol.batches import Record, decode_records, encode_batch
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.broker.archive import partition_backup as copying
+from raftlog.node.core.archive.backups import BACKUPS
+from raftlog.node.core.archive.progress import PROGRESS
+from raftlog.node.core.archive.restore_points import RESTORE_POINTS
+from raftlog.node.core.archive.state import DELETED, STATES
+from raftlog.ops.restore.expiry import expired_topics, expiry_notices, keeping_all
+from raftlog.ops.restore.groups import MovedGroup
+from raftlog.ops.restore.metadata import NewTopic
+from raftlog.ops.restore.plan import Plan, make_plan
+from raftlog.ops.restore.report import Findings, findings_of
+from raftlog.ops.restore.survey import Survey, Surveyor
+from raftlog.ops.restore.topics import Selection
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import (
     BATCH_BYTES,

@@ -12,29 +12,29 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive import cuts as cuts_module
-from raftlog.broker.archive.report import report
-from raftlog.client.errors import InvalidArgument
-from raftlog.core.archive.backups import BACKUPS
-from raftlog.core.archive.restore_point_steps import Question, Step, StepAnswer
-from raftlog.core.archive.restore_points import RESTORE_POINTS, RestorePointId
-from raftlog.core.archive.state import DELETED
-from raftlog.core.coordinators.groups.shard import GroupShard
-from raftlog.core.metadata.features import RESTORE_POINTS_FEATURE
-from raftlog.errors import CoordinatorNotAvailable, ErrorCode
-from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
-from raftlog.protocol.acls import Operation, PatternType, Permission, ResourceType
-from raftlog.protocol.archive_questions import NOW
-from raftlog.protocol.batches import iterate_headers
-from raftlog.protocol.messages import ApiKey
-from raftlog.restore.groups import MovedGroup
-from raftlog.restore.topics import Selection
-from raftlog.server.authorization.access import Access
-from raftlog.server.broker_role import BrokerRole
-from raftlog.slices import at_once
-from raftlog.storage.archive.archived_restore_points import list_restore_points
+from raftlog.base.errors import CoordinatorNotAvailable, ErrorCode
+from raftlog.base.ids import GROUP_METADATA_TOPIC, TopicPartition
+from raftlog.base.protocol.acls import Operation, PatternType, Permission, ResourceType
+from raftlog.base.protocol.archive_questions import NOW
+from raftlog.base.protocol.batches import iterate_headers
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.base.slices import at_once
+from raftlog.base.text.display import iso_time
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.node.broker.archive import cuts as cuts_module
+from raftlog.node.broker.archive.report import report
+from raftlog.node.core.archive.backups import BACKUPS
+from raftlog.node.core.archive.restore_point_steps import Question, Step, StepAnswer
+from raftlog.node.core.archive.restore_points import RESTORE_POINTS, RestorePointId
+from raftlog.node.core.archive.state import DELETED
+from raftlog.node.core.coordinators.groups.shard import GroupShard
+from raftlog.node.core.metadata.features import RESTORE_POINTS_FEATURE
+from raftlog.node.server.authorization.access import Access
+from raftlog.node.server.broker_role import BrokerRole
+from raftlog.node.storage.archive.archived_restore_points import list_restore_points
+from raftlog.ops.restore.groups import MovedGroup
+from raftlog.ops.restore.topics import Selection
 from raftlog.testing.simulation.memory_store import StoreFault
-from raftlog.text.display import iso_time
 from tests.simulation.cluster.archive.programs import COMPACTED, COPIED, TIERED, Program
 from tests.simulation.cluster.archive.restored import restore
 from tests.simulation.cluster.archive.scenes import (

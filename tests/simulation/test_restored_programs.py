@@ -13,10 +13,10 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from raftlog.broker.archive.history import History
-from raftlog.restore import metadata, plan
-from raftlog.restore.groups import GroupLog
-from raftlog.restore.survey import _Goals
+from raftlog.node.broker.archive.history import History
+from raftlog.ops.restore import metadata, plan
+from raftlog.ops.restore.groups import GroupLog
+from raftlog.ops.restore.survey import _Goals
 from tests.seeds import seeds
 from tests.simulation.cluster.archive import pipelines, undoing
 from tests.simulation.cluster.planting import around

@@ -9,8 +9,8 @@ import asyncio
 
 import pytest
 
-from raftlog.broker.cluster.controller_channel import ControllerChannel
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.broker.cluster.controller_channel import ControllerChannel
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.operating.events import until
 from tests.simulation.cluster.operating.machines import Machines

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftlog.ids import NO_NODE
+from raftlog.base.ids import NO_NODE
 from raftlog.testing.simulation.shrink import checkers_of
 from tests.seeds import seeds
 from tests.simulation.cluster import shared_disk_runs as runs

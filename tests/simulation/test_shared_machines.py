@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from raftlog.ids import GROUP_METADATA_TOPIC
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.ids import GROUP_METADATA_TOPIC
+from raftlog.base.protocol.apis import ApiKey
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.shrink import checkers_of
 from raftlog.testing.simulation.simulated_network import LinkQuality

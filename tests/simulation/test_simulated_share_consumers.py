@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
-from raftlog.core.coordinators.share.records import SharePartition
-from raftlog.errors import ErrorCode
-from raftlog.ids import NO_UUID, TopicPartition
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, decode_records, encode_batch
-from raftlog.protocol.messages import Fields
-from raftlog.storage.damage import batch_checks
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import NO_UUID, TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, decode_records, encode_batch
+from raftlog.base.protocol.messages import Fields
+from raftlog.node.core.coordinators.share.records import SharePartition
+from raftlog.node.network.peers import PeerConnection
+from raftlog.node.storage.damage import batch_checks
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from tests.simulation.cluster.clients import Admin

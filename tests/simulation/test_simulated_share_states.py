@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from raftlog.core.coordinators.share.batches import StateBatch
-from raftlog.core.coordinators.share.records import SharePartition
-from raftlog.core.coordinators.share.shard import StateWrite
-from raftlog.errors import FencedLeaderEpoch
+from raftlog.base.errors import FencedLeaderEpoch
+from raftlog.node.core.coordinators.share.batches import StateBatch
+from raftlog.node.core.coordinators.share.records import SharePartition
+from raftlog.node.core.coordinators.share.shard import StateWrite
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from tests.simulation.cluster.clients import Admin

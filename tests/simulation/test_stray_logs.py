@@ -8,16 +8,16 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.replication.replica_reads import ReplicaRead, ReplicaReads
-from raftlog.core.metadata.history import Deletions
-from raftlog.doctor.checks.aside import check_set_aside
-from raftlog.doctor.facts import Facts, SetAside
-from raftlog.doctor.findings import Finding
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
-from raftlog.protocol.aside_report import AsideReport
-from raftlog.system.files import absolute_path
-from raftlog.system.shells import SHELL
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.aside_report import AsideReport
+from raftlog.base.system.files import absolute_path
+from raftlog.base.system.shells import SHELL
+from raftlog.node.broker.replication.replica_reads import ReplicaRead, ReplicaReads
+from raftlog.node.core.metadata.history import Deletions
+from raftlog.ops.doctor.checks.aside import check_set_aside
+from raftlog.ops.doctor.facts import Facts, SetAside
+from raftlog.ops.doctor.findings import Finding
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.quorum.operated import OperatedCluster
 

@@ -14,18 +14,19 @@ from unittest.mock import patch
 
 import pytest
 
-from raftlog.broker.archive.manager import UPLOADING
-from raftlog.broker.archive.segment_objects import SegmentSource
-from raftlog.broker.replication.follower.followed_partition import FollowedPartition
-from raftlog.core.archive.objects import BLOCK_BYTES
-from raftlog.core.controller import placement
-from raftlog.core.coordinators.share.records import SharePartition
-from raftlog.errors import ErrorCode, InvalidReplicationFactor, StorageError
-from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
-from raftlog.protocol.batches import Record, decode_records, encode_batch, iterate_batches
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.errors import ErrorCode, InvalidReplicationFactor, StorageError
+from raftlog.base.ids import REMOTE_METADATA_TOPIC, TopicPartition
+from raftlog.base.protocol.batches import Record, decode_records, encode_batch, iterate_batches
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.broker.archive.manager import UPLOADING
+from raftlog.node.broker.archive.segment_objects import SegmentSource
+from raftlog.node.broker.replication.follower.followed_partition import FollowedPartition
+from raftlog.node.core.archive.objects import BLOCK_BYTES
+from raftlog.node.core.controller import placement
+from raftlog.node.core.coordinators.share.records import SharePartition
 from raftlog.testing.simulation.memory_store import StoreFault
 from raftlog.testing.simulation.virtual_time import OWNER
+from tests.node.storage.storage_helpers import read_whole
 from tests.simulation.cluster.archive.scenes import (
     BATCH_BYTES,
     BROKER_CONFIGS,
@@ -40,7 +41,6 @@ from tests.simulation.cluster.clients import EARLIEST
 from tests.simulation.cluster.logged import BROKEN
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.share_workers import REJECT
-from tests.storage.storage_helpers import read_whole
 
 pytestmark = pytest.mark.failover
 

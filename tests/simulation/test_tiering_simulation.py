@@ -9,8 +9,8 @@ from unittest import mock
 
 import pytest
 
-from raftlog.core.replication.follower import FollowerState
-from raftlog.ids import TopicPartition
+from raftlog.base.ids import TopicPartition
+from raftlog.node.core.replication.follower import FollowerState
 from tests.simulation.cluster.archive.run import simulate
 from tests.simulation.cluster.archive.scenes import TOPIC, Scene, on_stage
 from tests.simulation.cluster.archive.watch import TierWatch

@@ -7,13 +7,13 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.archive import snapshots
-from raftlog.broker.archive.metadata_topic import MetadataTopic
-from raftlog.broker.replication.leader.archive_fetches import READS_PER_FETCH_MAX
-from raftlog.core.archive.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY, Catalog, CatalogPosition
-from raftlog.core.archive.segments import RemoteSegment
-from raftlog.errors import ErrorCode
-from raftlog.slices import at_once
+from raftlog.base.errors import ErrorCode
+from raftlog.base.slices import at_once
+from raftlog.node.broker.archive import snapshots
+from raftlog.node.broker.archive.metadata_topic import MetadataTopic
+from raftlog.node.broker.replication.leader.archive_fetches import READS_PER_FETCH_MAX
+from raftlog.node.core.archive.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY, Catalog, CatalogPosition
+from raftlog.node.core.archive.segments import RemoteSegment
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.scenes import (
     BATCH_BYTES,

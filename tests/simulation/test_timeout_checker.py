@@ -7,8 +7,8 @@ from unittest import mock
 
 import pytest
 
-from raftlog.broker.coordinators.transactions import TransactionCoordinators
-from raftlog.errors import ProducerFenced
+from raftlog.base.errors import ProducerFenced
+from raftlog.node.broker.coordinators.transactions import TransactionCoordinators
 from raftlog.testing.simulation import virtual_time
 from tests.scenarios.transactions.transaction_world import World
 from tests.simulation.cluster import timeouts

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey, Fields
-from raftlog.server.apis import fetch
-from raftlog.server.apis.vanished_brokers import REFRESH_AFTER_S, follows_redirects
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.network.peers import PeerConnection
+from raftlog.node.server.apis import fetch
+from raftlog.node.server.apis.vanished_brokers import REFRESH_AFTER_S, follows_redirects
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.clients import Admin
 from tests.simulation.cluster.fragile import FragileCluster

@@ -7,11 +7,11 @@ from collections import Counter
 from pathlib import Path
 from unittest import mock
 
-from raftlog.core.archive.restore_points import RESTORE_POINTS
-from raftlog.restore.left_out import overdue_ms
-from raftlog.restore.survey import Survey, Surveyor
-from raftlog.restore.topics import Selection
-from raftlog.storage.archive.archived_restore_points import list_restore_points
+from raftlog.node.core.archive.restore_points import RESTORE_POINTS
+from raftlog.node.storage.archive.archived_restore_points import list_restore_points
+from raftlog.ops.restore.left_out import overdue_ms
+from raftlog.ops.restore.survey import Survey, Surveyor
+from raftlog.ops.restore.topics import Selection
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreClient
 from tests.simulation.cluster.archive.scenes import Scene, on_stage
 from tests.simulation.cluster.planting import around

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from raftlog.ids import GROUP_METADATA_TOPIC
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.ids import GROUP_METADATA_TOPIC
+from raftlog.base.protocol.apis import ApiKey
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.quorum.operated import OperatedCluster
 

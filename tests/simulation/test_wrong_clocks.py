@@ -9,13 +9,13 @@ from unittest import mock
 
 import pytest
 
-from raftlog.core.clock_votes import VOTE_INTERVAL_MS
-from raftlog.errors import UnsupportedVersion
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.apis import ApiKey
-from raftlog.server.clock import cluster_clock
-from raftlog.server.clock.saved_time import CLOCK_FILE
-from raftlog.server.node import Node
+from raftlog.base.errors import UnsupportedVersion
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.core.clock_votes import VOTE_INTERVAL_MS
+from raftlog.node.network.peers import PeerConnection
+from raftlog.node.server.clock import cluster_clock
+from raftlog.node.server.clock.saved_time import CLOCK_FILE
+from raftlog.node.server.node import Node
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
 from tests.simulation.cluster import clock_mutants

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftlog.errors import TopicAlreadyExists
+from raftlog.base.errors import TopicAlreadyExists
 from raftlog.testing import Cluster
 from raftlog.testing.host.ports import ReservedPorts
 from tests.open_files import open_files

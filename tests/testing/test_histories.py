@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftlog.chaos.checking import histories
+from raftlog.ops.chaos.checking import histories
 
 
 class Script:

@@ -9,7 +9,7 @@ import random
 
 import pytest
 
-from raftlog.errors import StorageError
+from raftlog.base.errors import StorageError
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftlog.errors import ObjectMissing, StoreError
+from raftlog.base.errors import ObjectMissing, StoreError
 from raftlog.testing.simulation.memory_store import MemoryStore, StoreFault
 from raftlog.testing.simulation.virtual_time import run
 

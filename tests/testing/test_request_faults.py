@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from raftlog.errors import ErrorCode
-from raftlog.network.listener import OsNetwork
-from raftlog.network.peers import PeerConnection, PeerUnreachable
-from raftlog.protocol.apis import ApiKey, api_name
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.schemas import FieldSpec, api_message
-from raftlog.server.apis.repair import UNADVERTISED
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.apis import ApiKey, api_name
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.schemas import FieldSpec, api_message
+from raftlog.node.network.listener import OsNetwork
+from raftlog.node.network.peers import PeerConnection, PeerUnreachable
+from raftlog.node.server.apis.repair import UNADVERTISED
 from raftlog.testing import Cluster
 from raftlog.testing.faults.requests import BY_TOPIC
 from raftlog.testing.transcripts.facts import facts_of

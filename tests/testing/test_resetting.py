@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from confluent_kafka import Producer
 
-from raftlog.core.metadata import records as r
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.core.metadata import records as r
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftlog.core.decision import Decision
-from raftlog.core.metadata import records as r
+from raftlog.node.core.decision import Decision
+from raftlog.node.core.metadata import records as r
 from raftlog.testing import Cluster
 from raftlog.testing.resetting import change_metadata
 

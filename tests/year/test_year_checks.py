@@ -26,11 +26,11 @@ from ordinary_year.live import clicks
 from ordinary_year.payments import Payments
 from ordinary_year.sites import office
 
-from raftlog.doctor.findings import Diagnosis, Finding, Level, SkippedCheck
-from raftlog.jobs.capture.options import CaptureOptions
-from raftlog.jobs.capture.state import SentColumns, TableState
-from raftlog.jobs.capture.verdicts import OTHER_COLUMNS, judge_followed
-from raftlog.storage.journal import layout
+from raftlog.node.storage.journal import layout
+from raftlog.ops.doctor.findings import Diagnosis, Finding, Level, SkippedCheck
+from raftlog.pipelines.jobs.capture.options import CaptureOptions
+from raftlog.pipelines.jobs.capture.state import SentColumns, TableState
+from raftlog.pipelines.jobs.capture.verdicts import OTHER_COLUMNS, judge_followed
 from tests.kernel_flushes import needs_kernel_flush
 
 ORDER = {"id": "1", "customer": "anna", "cents": 1200}
@@ -108,7 +108,7 @@ def test_a_power_cut_leaves_what_the_kernel_has_flushed(tmp_path: Path) -> None:
     disk = BoxDisk(root)
     program = """if True:
         import select
-        from raftlog.system.kernel_flush import KernelFlush
+        from raftlog.base.system.kernel_flush import KernelFlush
         flush = KernelFlush()
         with open("flushed", "wb", buffering=0) as file:
             file.write(b"safe")

@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import NoLocalCluster, Unreachable
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import NoLocalCluster, Unreachable
 
 from ...command import CommandSession, command
 from ...options import SetOption, parse_pairs
@@ -71,7 +71,7 @@ def add(
     the admin.properties in it with --client-config. The node gets the cluster's files from there,
     except ca.key.
     """
-    from raftlog.local.nodes.joining import add_node
+    from raftlog.ops.local.nodes.joining import add_node
 
     try:
         session.reach()

@@ -6,9 +6,9 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.client.errors import InvalidArgument
-from raftlog.client.progress import Progress
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.client.progress import Progress
 
 from ...command import CommandSession, command
 from ...options import YesOption
@@ -48,7 +48,7 @@ def archive(
 ) -> None:
     """Archive everything now, and wait until a restore would have it."""
     # This import loads the protocol, which is slow.
-    from raftlog.admin.archive import WAIT_S_DEFAULT, ArchiveAdmin
+    from raftlog.clients.admin.archive import WAIT_S_DEFAULT, ArchiveAdmin
 
     wait_s = WAIT_S_DEFAULT if wait_s is None else wait_s
     if dry_run and not free:

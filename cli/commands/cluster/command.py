@@ -6,10 +6,10 @@ from typing import Annotated, Any
 
 import typer
 
-from raftlog.admin.cluster import Broker, ClusterAdmin
-from raftlog.admin.connected import connect
-from raftlog.admin.queries.cluster import check_stopped
-from raftlog.client.brokers import Brokers
+from raftlog.clients.admin.cluster import Broker, ClusterAdmin
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.queries.cluster import check_stopped
+from raftlog.clients.client.brokers import Brokers
 
 from ...command import CommandSession, command
 from ...completion import complete_broker

@@ -7,15 +7,15 @@ from typing import Annotated
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.moves.leaving import StillVoter, check_replaceable, unclean_election
-from raftlog.admin.moves.results import MovePlan
-from raftlog.admin.moves.survey import survey
-from raftlog.admin.moving import MoveAdmin
-from raftlog.admin.queries.throttles import THROTTLE_DEFAULT
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.text.display import counted
+from raftlog.base.text.display import counted
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.moves.leaving import StillVoter, check_replaceable, unclean_election
+from raftlog.clients.admin.moves.results import MovePlan
+from raftlog.clients.admin.moves.survey import survey
+from raftlog.clients.admin.moving import MoveAdmin
+from raftlog.clients.admin.queries.throttles import THROTTLE_DEFAULT
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...completion import complete_broker
@@ -129,7 +129,7 @@ def replace(
 
     if dry_run:
         raise InvalidArgument("--dry-run is for a replacement without --dir")
-    from raftlog.local.nodes.replacing import replace_node
+    from raftlog.ops.local.nodes.replacing import replace_node
 
     settings = parse_pairs(overrides, "--set")
     with Brokers(session) as brokers:

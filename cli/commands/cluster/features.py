@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from raftlog.admin.queries.features import (
+from raftlog.clients.admin.queries.features import (
     LEVEL_MAX,
     SAFE_DOWNGRADE,
     UNSAFE_DOWNGRADE,
@@ -16,8 +16,8 @@ from raftlog.admin.queries.features import (
     list_features,
     update_features,
 )
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import InvalidArgument
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import InvalidArgument
 
 from ...command import CommandSession, command, make_session
 from ...common_options import given_to

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from raftlog.client.brokers import Brokers
+from raftlog.clients.client.brokers import Brokers
 
 from ...command import CommandSession, command
 from ...completion import complete_broker, complete_topic
@@ -18,7 +18,7 @@ from ...terminal.readers import only_printing
 from .command import app
 
 if TYPE_CHECKING:
-    from raftlog.protocol.history import ClusterEvent
+    from raftlog.base.protocol.history import ClusterEvent
 
 
 @command(
@@ -70,8 +70,8 @@ def history(
     Each line has the local time, the offset in the metadata log, and a sentence. Only raftlog's
     clusters have a history. You see the topics, and the cluster, that you may describe.
     """
-    from raftlog.admin.history import MAY_BE_INCOMPLETE, new_events, selection_of
-    from raftlog.admin.queries.history import HistoryReader
+    from raftlog.clients.admin.history import MAY_BE_INCOMPLETE, new_events, selection_of
+    from raftlog.clients.admin.queries.history import HistoryReader
 
     selection = selection_of(topics or (), node=node, since=since, until=until)
     printer = _Printer(as_json=session.as_json, is_detailed=is_detailed)
@@ -109,14 +109,14 @@ class _Printer:
         sys.stdout.flush()
 
     def _noted(self, events: Iterable[ClusterEvent]) -> Iterator[ClusterEvent]:
-        from raftlog.protocol.history import Kind
+        from raftlog.base.protocol.history import Kind
 
         for event in events:
             self.has_shown_change |= event.kind != Kind.BEGIN
             yield event
 
     def _show_lines(self, events: Iterable[ClusterEvent]) -> None:
-        from raftlog.admin.event_text import clock_time, lines_of, local_time
+        from raftlog.clients.admin.event_text import clock_time, lines_of, local_time
 
         for line in lines_of(events, is_detailed=self._is_detailed):
             moment = local_time(line.time_ms)

@@ -8,12 +8,12 @@ from typing import Annotated, Any
 
 import typer
 
-from raftlog.admin.cluster import ClusterAdmin
-from raftlog.admin.connected import connect
-from raftlog.admin.queries.log_dirs import LogDirectory
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.text.display import iso_time, size_text
+from raftlog.base.text.display import iso_time, size_text
+from raftlog.clients.admin.cluster import ClusterAdmin
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.queries.log_dirs import LogDirectory
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
 
 from ...command import CommandSession, command
 from ...completion import complete_broker
@@ -79,7 +79,7 @@ def scrub_times(brokers: Brokers, node_ids: Iterable[int]) -> dict[tuple[int, st
 
     A directory is left out if it was never scrubbed, or if its broker does not report scrubs.
     """
-    from raftlog.admin.queries.scrubs import required_report
+    from raftlog.clients.admin.queries.scrubs import required_report
 
     times: dict[tuple[int, str], int] = {}
     for node_id in node_ids:

@@ -6,10 +6,10 @@ from typing import Annotated
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.moving import MoveAdmin
-from raftlog.client.errors import ClientError
-from raftlog.ids import TopicPartition
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.moving import MoveAdmin
+from raftlog.clients.client.errors import ClientError
 
 from ...command import CommandSession, command
 from ...completion import complete_broker

@@ -6,12 +6,12 @@ from typing import Annotated
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.moves.results import MovePlan
-from raftlog.admin.moving import MoveAdmin
-from raftlog.admin.queries.throttles import THROTTLE_DEFAULT
-from raftlog.client.errors import InvalidArgument
-from raftlog.text.display import counted
+from raftlog.base.text.display import counted
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.moves.results import MovePlan
+from raftlog.clients.admin.moving import MoveAdmin
+from raftlog.clients.admin.queries.throttles import THROTTLE_DEFAULT
+from raftlog.clients.client.errors import InvalidArgument
 
 from ...command import CommandSession, command
 from ...moves import (

@@ -8,16 +8,21 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.group_results import GroupDescription, GroupPartition, GroupSummary, Member
-from raftlog.admin.groups import STATES, TYPES, GroupAdmin
-from raftlog.admin.queries.groups import SHARE
-from raftlog.admin.queries.names import kafka_names
-from raftlog.admin.queries.partitions import grouped, partitions_text
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument, Refused
-from raftlog.text.display import counted
-from raftlog.text.shell import shell_command, with_options
+from raftlog.base.text.display import counted
+from raftlog.base.text.shell import shell_command, with_options
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.group_results import (
+    GroupDescription,
+    GroupPartition,
+    GroupSummary,
+    Member,
+)
+from raftlog.clients.admin.groups import STATES, TYPES, GroupAdmin
+from raftlog.clients.admin.queries.groups import SHARE
+from raftlog.clients.admin.queries.names import kafka_names
+from raftlog.clients.admin.queries.partitions import grouped, partitions_text
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
@@ -36,7 +41,7 @@ from ...terminal.output import (
 from ...terminal.watching import watch_answers
 
 if TYPE_CHECKING:
-    from raftlog.doctor.group_progress import GroupProgress, LagReason
+    from raftlog.ops.doctor.group_progress import GroupProgress, LagReason
 
 app = typer.Typer(
     help="List, describe and delete groups, and change their offsets.", no_args_is_help=True
@@ -108,7 +113,7 @@ def describe(
         admin = connect(GroupAdmin, brokers)
         if not watch:
             return show_all(session, names, describe_all(admin, names), {}, with_members=members)
-        from raftlog.doctor.group_progress import GroupWatch
+        from raftlog.ops.doctor.group_progress import GroupWatch
 
         watches = {name: GroupWatch() for name in names}
 
@@ -131,7 +136,7 @@ def describe(
 @command(app, "delete")
 def delete(session: CommandSession, names: GroupArguments, yes: YesOption = False) -> int:
     """Delete groups that have no members, and their committed offsets."""
-    from raftlog.pipeline.group_deletion import GuardedGroupAdmin
+    from raftlog.pipelines.pipeline.group_deletion import GuardedGroupAdmin
 
     confirm(f"Delete {', '.join(names)} with all committed offsets?", yes=yes)
     with connect(GuardedGroupAdmin, session) as admin:

@@ -8,11 +8,11 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.client.brokers import Brokers
-from raftlog.ids import TopicPartition
-from raftlog.records.dead_letters.admin import DeadLetterAdmin
-from raftlog.text.display import counted, printable
+from raftlog.base.ids import TopicPartition
+from raftlog.base.text.display import counted, printable
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.records.dead_letters.admin import DeadLetterAdmin
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
@@ -40,8 +40,8 @@ def retry(
     order, and asks. Without a terminal, it then needs --yes.
     """
     # These imports load the protocol, which is slow.
-    from raftlog.records.dead_letters.letters import open_letters
-    from raftlog.records.dead_letters.overtaking import retry_warnings
+    from raftlog.clients.records.dead_letters.letters import open_letters
+    from raftlog.clients.records.dead_letters.overtaking import retry_warnings
 
     with Brokers(session) as brokers:
         warning = retry_warnings(brokers, open_letters(brokers, name))
@@ -76,8 +76,8 @@ def dismiss(
     They stay in their topic, but doctor and retry-dead-letters ignore them.
     """
     # These imports load the protocol, which is slow.
-    from raftlog.protocol.letter_headers import failure_in
-    from raftlog.records.dead_letters.letters import open_letters
+    from raftlog.base.protocol.letter_headers import failure_in
+    from raftlog.clients.records.dead_letters.letters import open_letters
 
     with Brokers(session) as brokers:
         letters = open_letters(brokers, name)  # Letters that arrive from now on stay open.
@@ -121,7 +121,10 @@ def skip(
     Its worker makes it a dead letter, and continues with the next record. The workers can keep
     running. doctor prints this command for a partition that is held up.
     """
-    from raftlog.pipeline.skips import request_skip, wait_until_passed  # It loads the protocol.
+    from raftlog.pipelines.pipeline.skips import (  # It loads the protocol.
+        request_skip,
+        wait_until_passed,
+    )
 
     key = TopicPartition(topic, partition)
     with Brokers(session) as brokers:

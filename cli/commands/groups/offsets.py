@@ -9,15 +9,15 @@ from typing import Annotated, Any
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.groups import GroupAdmin, NoOffsets
-from raftlog.admin.offset_files import read_offsets
-from raftlog.admin.queries.groups import SHARE
-from raftlog.admin.queries.partitions import partitions_text
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.client.time_arguments import parse_duration, parse_timestamp
-from raftlog.ids import TopicPartition
-from raftlog.text.display import counted
+from raftlog.base.ids import TopicPartition
+from raftlog.base.text.display import counted
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.groups import GroupAdmin, NoOffsets
+from raftlog.clients.admin.offset_files import read_offsets
+from raftlog.clients.admin.queries.groups import SHARE
+from raftlog.clients.admin.queries.partitions import partitions_text
+from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.client.time_arguments import parse_duration, parse_timestamp
 
 from ...command import CommandSession, command
 from ...options import GroupArgument, PartitionsOption, YesOption

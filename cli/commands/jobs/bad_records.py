@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from raftlog.client.brokers import Brokers
-from raftlog.text.display import counted, printable
+from raftlog.base.text.display import counted, printable
+from raftlog.clients.client.brokers import Brokers
 
 from ...command import CommandSession, command
 from ...options import YesOption
@@ -30,7 +30,7 @@ def dismiss_bad_records(
     This dismisses all that the job has reported, so retry them first. It lists the tables before it
     asks. The records stay where they are, but they are no longer a problem.
     """
-    from raftlog.jobs.runtime.dismissing import dismiss, open_tables
+    from raftlog.pipelines.jobs.runtime.dismissing import dismiss, open_tables
 
     with Brokers(session) as brokers:
         with waiting(f"reading the report of job {name}"):

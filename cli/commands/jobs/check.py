@@ -7,14 +7,14 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Any
 
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.errors import RaftlogError
-from raftlog.jobs.runtime.job_file import Job
-from raftlog.jobs.runtime.redaction import Redaction
-from raftlog.jobs.runtime.rights import reporting_problems
-from raftlog.jobs.runtime.work import MissingSource
+from raftlog.base.errors import RaftlogError
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.pipelines.jobs.runtime.job_file import Job
+from raftlog.pipelines.jobs.runtime.redaction import Redaction
+from raftlog.pipelines.jobs.runtime.rights import reporting_problems
+from raftlog.pipelines.jobs.runtime.work import MissingSource
 
 from ...common_options import Given
 from .tasks import refuse_taken_port, task_of

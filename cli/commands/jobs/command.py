@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from raftlog.client.brokers import Brokers
-from raftlog.client.default_address import DefaultNode
-from raftlog.client.default_cluster import UNNAMED
-from raftlog.pipeline.links import label_of
-from raftlog.pipeline.order import broken_first
-from raftlog.pipeline.owners import Pipeline
-from raftlog.system.signals import STOP_SIGNALS
-from raftlog.text.display import iso_time, size_text
-from raftlog.text.pasting import is_to_paste, lines_of, tidied
-from raftlog.text.shell import shell_command
+from raftlog.base.system.signals import STOP_SIGNALS
+from raftlog.base.text.display import iso_time, size_text
+from raftlog.base.text.pasting import is_to_paste, lines_of, tidied
+from raftlog.base.text.shell import shell_command
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.default_address import DefaultNode
+from raftlog.clients.client.default_cluster import UNNAMED
+from raftlog.pipelines.pipeline.links import label_of
+from raftlog.pipelines.pipeline.order import broken_first
+from raftlog.pipelines.pipeline.owners import Pipeline
 
 from ...command import CommandSession, command, make_session
 from ...common_options import Given, given_to
@@ -42,8 +42,8 @@ from .display import (
 )
 
 if TYPE_CHECKING:
-    from raftlog.jobs.runtime.job_file import Job
-    from raftlog.jobs.runtime.outcomes import Outcome
+    from raftlog.pipelines.jobs.runtime.job_file import Job
+    from raftlog.pipelines.jobs.runtime.outcomes import Outcome
 
 app = typer.Typer()
 
@@ -66,10 +66,10 @@ def list_by_default(context: typer.Context) -> None:
 @command(app, "list")
 def list_all(session: CommandSession) -> None:
     """List the jobs with their state, lag and health, and the problems of jobs and workers."""
-    from raftlog.doctor.checks.jobs import is_urgent
-    from raftlog.doctor.diagnosis import diagnose_workers
-    from raftlog.doctor.job_description import problems_of
-    from raftlog.pipeline.assessment import jobs_in
+    from raftlog.ops.doctor.checks.jobs import is_urgent
+    from raftlog.ops.doctor.diagnosis import diagnose_workers
+    from raftlog.ops.doctor.job_description import problems_of
+    from raftlog.pipelines.pipeline.assessment import jobs_in
 
     with Brokers(session) as brokers, waiting("reading the reports of the jobs"):
         pipeline = Pipeline(brokers)
@@ -104,7 +104,7 @@ def describe(
 
     The margin is the time until retention may delete records that the job has not delivered.
     """
-    from raftlog.doctor.job_description import describe_job
+    from raftlog.ops.doctor.job_description import describe_job
 
     with Brokers(session) as brokers, waiting(f"reading the report of job {name}"):
         found = describe_job(brokers, name)
@@ -166,10 +166,10 @@ def run(
     Outages and crashes are retried for ever. A possible loss stops that job. The same file on a
     second machine is a standby. `raftlog docs run-jobs` has an example.
     """
-    from raftlog.jobs.runtime.absences import Home
-    from raftlog.jobs.runtime.launcher import Preparation
-    from raftlog.jobs.runtime.processes import run_processes
-    from raftlog.local.processes import raftlog_command
+    from raftlog.clients.children.processes import raftlog_command
+    from raftlog.pipelines.jobs.runtime.absences import Home
+    from raftlog.pipelines.jobs.runtime.launcher import Preparation
+    from raftlog.pipelines.jobs.runtime.processes import run_processes
 
     from . import prepared
     from .tasks import checked_file
@@ -210,9 +210,9 @@ def run(
 
 
 def _run_own_job(session: CommandSession, given: Given) -> None:
-    from raftlog.jobs.runtime.processes import own_job
-    from raftlog.jobs.runtime.runner import Abandoned, run_job
-    from raftlog.system.memory import keep_heap_trimmed
+    from raftlog.base.system.memory import keep_heap_trimmed
+    from raftlog.pipelines.jobs.runtime.processes import own_job
+    from raftlog.pipelines.jobs.runtime.runner import Abandoned, run_job
 
     from .tasks import task_of
 
@@ -274,8 +274,8 @@ def check(session: CommandSession, file: FileArgument) -> int:
 
     The exit status is 1 if a job can't work, and 4 if it only can't report or have a standby.
     """
-    from raftlog.jobs.runtime.job_file import read_file
-    from raftlog.local.variables_file import variables_of
+    from raftlog.clients.children.variables_file import variables_of
+    from raftlog.pipelines.jobs.runtime.job_file import read_file
 
     from .check import check_job
 
@@ -317,7 +317,7 @@ def snapshot(
     Each topic gets all rows again, after an event that truncates the table if that is needed. A
     running capture begins within seconds, and a stopped one at its next start.
     """
-    from raftlog.jobs.capture.requests import request_snapshots
+    from raftlog.pipelines.jobs.capture.requests import request_snapshots
 
     with Brokers(session) as brokers, waiting(f"storing the request to the capture {name}"):
         chosen = request_snapshots(brokers, name, tables)

@@ -5,21 +5,21 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Final
 
-from raftlog.local.processes import raftlog_command
-from raftlog.system.fork_server import serve
+from raftlog.base.system.fork_server import serve
+from raftlog.clients.children.processes import raftlog_command
 
 from ...__main__ import hide_pandas, main
 
 if TYPE_CHECKING:
-    from raftlog.jobs.runtime.job_file import Job
+    from raftlog.pipelines.jobs.runtime.job_file import Job
 
 COMMAND: Final = (sys.executable, "-P", "-m", "raftlog_cli.commands.jobs.prepared")
 COMMON_MODULES: Final = (
     "confluent_kafka",
-    "raftlog.jobs.runtime.processes",
-    "raftlog.jobs.runtime.runner",
-    "raftlog.protocol.messages",
-    "raftlog.registry.embedded",
+    "raftlog.pipelines.jobs.runtime.processes",
+    "raftlog.pipelines.jobs.runtime.runner",
+    "raftlog.base.protocol.messages",
+    "raftlog.clients.registry.embedded",
     "raftlog_cli.commands.jobs.command",
     "raftlog_cli.commands.jobs.tasks",
     "raftlog_cli.main",
@@ -27,18 +27,18 @@ COMMON_MODULES: Final = (
 # By a key of the job. A job imports all else itself. Two modules must not be here: the import of
 # deltalake starts a thread, and that of pyiceberg.catalog reads credentials.
 MODULES: Final = {
-    "capture": ("raftlog_cli.commands.capture", "raftlog.jobs.capture.capture"),
+    "capture": ("raftlog_cli.commands.capture", "raftlog.pipelines.jobs.capture.capture"),
     "http": ("raftlog_cli.commands.http",),
-    "mirror": ("raftlog_cli.commands.mirror", "raftlog.jobs.mirror.mirror"),
+    "mirror": ("raftlog_cli.commands.mirror", "raftlog.pipelines.jobs.mirror.mirror"),
     "sink": (
         "raftlog_cli.commands.records.sink",
-        "raftlog.jobs.sink.patterns.pattern_sink",
+        "raftlog.pipelines.jobs.sink.patterns.pattern_sink",
         "numpy.ma",
     ),
     "sql": (
         "raftlog_cli.commands.records.sql",
-        "raftlog.jobs.query.steps",
-        "raftlog.jobs.query.target",
+        "raftlog.pipelines.jobs.query.steps",
+        "raftlog.pipelines.jobs.query.target",
         "raftlog_cli.commands.records.follow_output",
         "confluent_kafka.admin",
         "numpy.ma",
@@ -46,7 +46,7 @@ MODULES: Final = {
     ),
     "delta": ("pyarrow.dataset", "pyarrow.parquet"),
     "iceberg": ("pyiceberg.io.pyarrow", "pyiceberg.table"),
-    "postgres": ("raftlog.jobs.sink.postgres.store",),
+    "postgres": ("raftlog.pipelines.jobs.sink.postgres.store",),
 }
 
 

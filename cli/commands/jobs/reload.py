@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.local.up.running import DIRECTORY_DEFAULT
-from raftlog.text.display import printable
-from raftlog.text.pasting import tidied
-from raftlog.text.shell import shell_command
+from raftlog.base.text.display import printable
+from raftlog.base.text.pasting import tidied
+from raftlog.base.text.shell import shell_command
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.ops.local.up.running import DIRECTORY_DEFAULT
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
@@ -22,8 +22,8 @@ from ...terminal.waiting import waiting
 from .command import app
 
 if TYPE_CHECKING:
-    from raftlog.jobs.runtime.outcomes import Outcome
-    from raftlog.jobs.runtime.reloading import Reload
+    from raftlog.pipelines.jobs.runtime.outcomes import Outcome
+    from raftlog.pipelines.jobs.runtime.reloading import Reload
 
 
 @command(app, "reload", "jobs reload", "jobs reload /srv/jobs/jobs.toml", is_local=True)
@@ -46,7 +46,7 @@ def reload(
     position, slot or data is removed. It waits until the new jobs have checked their sources and
     targets. The exit status is 1 if one of them fails, and 4 if one is still starting.
     """
-    from raftlog.jobs.runtime.reloading import reload_runners
+    from raftlog.ops.local.up.reload_requests import reload_runners
 
     file = _chosen_file(file, directory).absolute()
     documents = []
@@ -74,8 +74,8 @@ def _document(file: Path, process_id: int, result: Reload) -> dict[str, Any]:
 
 
 def _chosen_file(file: Path | None, directory: Path | None) -> Path:
-    from raftlog.jobs.runtime.reloading import file_running_in
-    from raftlog.local.up.local_jobs import JOBS_FILE
+    from raftlog.ops.local.up.local_jobs import JOBS_FILE
+    from raftlog.ops.local.up.reload_requests import file_running_in
 
     if file is None:
         return directory / JOBS_FILE if directory else file_running_in(Path(), DIRECTORY_DEFAULT)

@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import InvalidArgument
-from raftlog.text.pasting import tidied
+from raftlog.base.text.pasting import tidied
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import InvalidArgument
 
 from ...command import CommandSession, command
 from ...options import YesOption, option
@@ -39,8 +39,8 @@ def remove(
     For a capture, this also deletes its position, and drops its replication slot and its
     publication. It asks first.
     """
-    from raftlog.jobs.capture.removal import is_capture, remove_capture
-    from raftlog.jobs.runtime.removal import remove_job
+    from raftlog.pipelines.jobs.capture.removal import is_capture, remove_capture
+    from raftlog.pipelines.jobs.runtime.removal import remove_job
 
     def ask(question: str) -> None:
         reminders.close()

@@ -14,16 +14,23 @@ from typing import Any, Final
 import typer
 from typer.core import TyperOption
 
-from raftlog.client.errors import BadClientFile, ClientError, InvalidArgument
-from raftlog.config.variables import HTTP_SECRET
-from raftlog.errors import RaftlogError
-from raftlog.jobs.runtime.credentials import following_credentials
-from raftlog.jobs.runtime.failures import UnusableClientFile
-from raftlog.jobs.runtime.job_file import Job, JobFile, Mistake, Value, read_file, with_variables
-from raftlog.jobs.runtime.redaction import Redaction
-from raftlog.jobs.runtime.work import Decisions, Task, Work, work_id_of
-from raftlog.pipeline.problems import Cause
-from raftlog.text.names import quoted_with_hint
+from raftlog.base.config.variables import HTTP_SECRET
+from raftlog.base.errors import RaftlogError
+from raftlog.base.text.names import quoted_with_hint
+from raftlog.clients.client.errors import BadClientFile, ClientError, InvalidArgument
+from raftlog.pipelines.jobs.runtime.credentials import following_credentials
+from raftlog.pipelines.jobs.runtime.failures import UnusableClientFile
+from raftlog.pipelines.jobs.runtime.job_file import (
+    Job,
+    JobFile,
+    Mistake,
+    Value,
+    read_file,
+    with_variables,
+)
+from raftlog.pipelines.jobs.runtime.redaction import Redaction
+from raftlog.pipelines.jobs.runtime.work import Decisions, Task, Work, work_id_of
+from raftlog.pipelines.pipeline.problems import Cause
 
 from ...command import command
 from ...common_options import Given, add_common_options

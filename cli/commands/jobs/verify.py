@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import InvalidArgument
-from raftlog.extras import require
-from raftlog.text.display import counted
-from raftlog.text.pasting import tidied
+from raftlog.base.extras import require
+from raftlog.base.text.display import counted
+from raftlog.base.text.pasting import tidied
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import InvalidArgument
 
 from ...command import CommandSession, command
 from ...common_options import Given
@@ -25,8 +25,8 @@ from ...terminal.waiting import waiting
 from .command import app
 
 if TYPE_CHECKING:
-    from raftlog.jobs.verify.results import TableResult
-    from raftlog.jobs.verify.sources import Urls
+    from raftlog.pipelines.jobs.verify.results import TableResult
+    from raftlog.pipelines.jobs.verify.sources import Urls
 
 
 @command(
@@ -57,8 +57,8 @@ def verify(
     """
     for extra in ("postgres", "tables"):
         require("raftlog jobs verify", extra=extra)
-    from raftlog.jobs.verify.sources import Urls
-    from raftlog.local.variables_file import variables_of
+    from raftlog.clients.children.variables_file import variables_of
+    from raftlog.pipelines.jobs.verify.sources import Urls
 
     if file is None:
         tables = _verified(session, name, text, Urls(source_url))
@@ -82,7 +82,7 @@ def verify(
 def _verified(
     session: CommandSession, name: str, text: str | None, urls: Urls
 ) -> list[TableResult]:
-    from raftlog.jobs.verify.verification import verify_sink
+    from raftlog.pipelines.jobs.verify.verification import verify_sink
 
     with (
         Brokers(session) as brokers,
@@ -96,14 +96,14 @@ def _verified(
 
         if text is None:
             return verify_sink(brokers, name, urls=urls, on_progress=show)
-        from raftlog.jobs.verify.view_verification import verify_view
+        from raftlog.pipelines.jobs.verify.view_verification import verify_view
 
         return [verify_view(brokers, name, text, urls=urls, on_progress=show)]
 
 
 def _urls_in(path: Path) -> dict[str, str]:
     """Return the database of each capture and sink whose variables are set."""
-    from raftlog.jobs.runtime.job_file import read_file, with_variables
+    from raftlog.pipelines.jobs.runtime.job_file import read_file, with_variables
 
     urls = {}
     for job in read_file(path).jobs:
@@ -116,7 +116,7 @@ def _urls_in(path: Path) -> dict[str, str]:
 
 def _query_in(path: Path, name: str, session: CommandSession) -> str | None:
     """Return the text of a job, or None if it is not a query."""
-    from raftlog.jobs.runtime.job_file import read_file
+    from raftlog.pipelines.jobs.runtime.job_file import read_file
 
     from .tasks import task_of
 

@@ -1,6 +1,6 @@
 """The commands that work on this machine, one file each.
 
-Their logic is in `raftlog.local`, `raftlog.datadir` and `raftlog.restore`.
+Their logic is in `raftlog.ops.local`, `raftlog.ops.datadir` and `raftlog.ops.restore`.
 
 up.py, status.py, down.py  run, show and stop a cluster on this machine: start with up.py
 status_jobs.py             the jobs that `status` shows

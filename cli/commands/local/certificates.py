@@ -58,7 +58,7 @@ def issue(
     Run this to renew a certificate, and after you have changed the address of a node. A running
     node uses the new one at once.
     """
-    from raftlog.local.security.certificates import issue_node_certificate
+    from raftlog.ops.local.security.certificates import issue_node_certificate
 
     issued = issue_node_certificate(
         config,

@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from raftlog.client.errors import InvalidArgument, as_invalid_argument
-from raftlog.grouping import grouped
-from raftlog.text.display import iso_time, size_text
-from raftlog.text.numbers import parse_size
+from raftlog.base.grouping import grouped
+from raftlog.base.text.display import iso_time, size_text
+from raftlog.base.text.numbers import parse_size
+from raftlog.clients.client.errors import InvalidArgument, as_invalid_argument
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
 from ...terminal.output import print_error, print_json, print_table, print_text, print_warning
 
 if TYPE_CHECKING:
-    from raftlog.datadir.full_disk import FreeingPlan
+    from raftlog.ops.datadir.full_disk import FreeingPlan
 
 app = typer.Typer(
     help="Accept a new disk of a node on this machine, or free a full one.", no_args_is_help=True
@@ -61,7 +61,7 @@ def accept(
     the only controller has lost its metadata log, the cluster starts again without topics, and the
     other brokers set their records aside.
     """
-    from raftlog.local.nodes.new_disk import accept_disk
+    from raftlog.ops.local.nodes.new_disk import accept_disk
 
     for directory in directories:
         state = accept_disk(directory, cluster_id=cluster_id)
@@ -108,7 +108,7 @@ def free(
     partition again. Compacted and internal topics are refused. A tiered topic loses only segments
     that the command has just seen in the archive.
     """
-    from raftlog.local.nodes.full_disk import free_disk
+    from raftlog.ops.local.nodes.full_disk import free_disk
 
     with as_invalid_argument("--size"):
         size_bytes = None if size is None else parse_size(size)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import typer
 
-from raftlog.local.files.machine_files import check_not_machine
-from raftlog.local.up.last_uploads import LastUploads
-from raftlog.local.up.running import DIRECTORY_DEFAULT, stop_cluster
+from raftlog.ops.local.files.machine_files import check_not_machine
+from raftlog.ops.local.up.last_uploads import LastUploads
+from raftlog.ops.local.up.running import DIRECTORY_DEFAULT, stop_cluster
 
 from ...command import CommandSession, command
 from ...terminal.output import StatusLine, print_json, print_text, print_warning

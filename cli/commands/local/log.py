@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.text.display import counted, iso_time
-from raftlog.text.shell import shell_command
+from raftlog.base.text.display import counted, iso_time
+from raftlog.base.text.shell import shell_command
+from raftlog.clients.client.errors import InvalidArgument
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
@@ -24,11 +24,11 @@ from ...terminal.output import confirm, print_error, print_json, print_text, pri
 from ...terminal.readers import only_printing
 
 if TYPE_CHECKING:
-    from raftlog.datadir.dump import Decoder
-    from raftlog.datadir.set_aside_records import Counts, StoredSetAside
-    from raftlog.datadir.set_aside_replay import Restored
-    from raftlog.ids import TopicPartition
-    from raftlog.protocol.history import ClusterEvent
+    from raftlog.base.ids import TopicPartition
+    from raftlog.base.protocol.history import ClusterEvent
+    from raftlog.ops.datadir.dump import Decoder
+    from raftlog.ops.datadir.set_aside_records import Counts, StoredSetAside
+    from raftlog.ops.datadir.set_aside_replay import Restored
 
 app = typer.Typer(
     help="Print the files of a data directory, and restore records that were set aside.",
@@ -100,11 +100,11 @@ def dump(
 
     In the metadata log, lines with `=` say what each batch means, as in `raftlog cluster history`.
     """
-    from raftlog.datadir.dump import UNREAD, Choice, Decoder, files_at
-    from raftlog.datadir.dump import dump as entries_of
-    from raftlog.datadir.history import StoredHistory, metadata_log_of
-    from raftlog.datadir.journals import journal_notes
-    from raftlog.datadir.unpacking import UNPACKED_MIB_MAX
+    from raftlog.ops.datadir.dump import UNREAD, Choice, Decoder, files_at
+    from raftlog.ops.datadir.dump import dump as entries_of
+    from raftlog.ops.datadir.history import StoredHistory, metadata_log_of
+    from raftlog.ops.datadir.journals import journal_notes
+    from raftlog.ops.datadir.unpacking import UNPACKED_MIB_MAX
 
     decoder = _decoder(metadata, offsets)
     limit = batch_mib_max or UNPACKED_MIB_MAX
@@ -207,8 +207,8 @@ def restore(
     deleted records, aborted transactions and, in a compacted topic, records whose key has a newer
     value.
     """
-    from raftlog.client.brokers import Brokers
-    from raftlog.datadir.set_aside_replay import restore_records
+    from raftlog.clients.client.brokers import Brokers
+    from raftlog.ops.datadir.set_aside_replay import restore_records
 
     def show(restored: Restored) -> None:
         if session.as_json:
@@ -264,7 +264,7 @@ def discard(session: CommandSession, directories: AsideArguments, yes: YesOption
 
     The broker may be running.
     """
-    from raftlog.datadir.set_aside_records import discard_records
+    from raftlog.ops.datadir.set_aside_records import discard_records
 
     def show(stored: StoredSetAside) -> None:
         if session.as_json:
@@ -284,7 +284,7 @@ def discard(session: CommandSession, directories: AsideArguments, yes: YesOption
 
 
 def _decoder(metadata: bool | None, offsets: bool | None) -> Decoder:
-    from raftlog.datadir.dump import Decoder
+    from raftlog.ops.datadir.dump import Decoder
 
     if metadata and offsets:
         raise InvalidArgument("--cluster-metadata-decoder and --offsets-decoder exclude each other")
@@ -296,7 +296,7 @@ def _decoder(metadata: bool | None, offsets: bool | None) -> Decoder:
 
 
 def _print_events(events: list[ClusterEvent]) -> None:
-    from raftlog.admin.event_text import lines_of
+    from raftlog.clients.admin.event_text import lines_of
 
     for line in lines_of(events):
         print_text(f"  = {iso_time(line.time_ms)} {line.text}")

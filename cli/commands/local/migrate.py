@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from raftlog.local.files.node_files import CONFIG_FILE
+from raftlog.ops.local.files.node_files import CONFIG_FILE
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
 from ...terminal.output import print_error, print_json, print_text
 
 if TYPE_CHECKING:
-    from raftlog.local.nodes.kafka_migration import KafkaMigration
+    from raftlog.ops.local.nodes.kafka_migration import KafkaMigration
 
 app = typer.Typer(
     help=(
@@ -48,7 +48,7 @@ def to_kafka(
     It says what would stop Apache Kafka 4.4. If there is nothing, it writes DIR/kafka.properties,
     and changes nothing else.
     """
-    from raftlog.local.nodes.kafka_migration import prepare_for_kafka
+    from raftlog.ops.local.nodes.kafka_migration import prepare_for_kafka
 
     return _report(session, prepare_for_kafka(directory, config=config))
 
@@ -62,7 +62,7 @@ def from_kafka(
     It says what raftlog lacks, and which settings will have no effect. If nothing stands in the
     way, it writes DIR/raftlog.properties, and changes nothing else.
     """
-    from raftlog.local.nodes.kafka_migration import prepare_for_raftlog
+    from raftlog.ops.local.nodes.kafka_migration import prepare_for_raftlog
 
     return _report(session, prepare_for_raftlog(directory, config=config))
 

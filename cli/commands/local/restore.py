@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from raftlog.client.errors import Interrupted, as_invalid_argument
-from raftlog.client.progress import Progress
-from raftlog.local.up.running import DIRECTORY_DEFAULT
-from raftlog.text.display import counted, duration_text, iso_time
-from raftlog.text.times import parse_time
+from raftlog.base.text.display import counted, duration_text, iso_time
+from raftlog.base.text.times import parse_time
+from raftlog.clients.client.errors import Interrupted, as_invalid_argument
+from raftlog.clients.client.progress import Progress
+from raftlog.ops.local.up.running import DIRECTORY_DEFAULT
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
@@ -28,8 +28,8 @@ from ...terminal.output import (
 from .options import NODES_MAX, DirectoryOption
 
 if TYPE_CHECKING:
-    from raftlog.restore.procedure import Restore, RestoreOptions
-    from raftlog.restore.restore_points import At
+    from raftlog.ops.restore.procedure import Restore, RestoreOptions
+    from raftlog.ops.restore.restore_points import At
 
 # The fields of a torn transaction that are lists of partitions.
 PARTITION_FIELDS: Final = ("present", "missing", "unknown")
@@ -242,8 +242,8 @@ def restore(
     The new cluster takes the archive over: the original cluster can neither upload nor delete any
     more. An interrupted restore can be repeated.
     """
-    from raftlog.local.files.durability import with_durability
-    from raftlog.restore.procedure import RestoreOptions, restore_cluster
+    from raftlog.ops.local.files.durability import with_durability
+    from raftlog.ops.restore.procedure import RestoreOptions, restore_cluster
 
     if lists:
         return show_restore_points(session, archive, parse_pairs(overrides, "--set"), parse_at(at))
@@ -310,7 +310,7 @@ def restore(
 
 
 def parse_at(text: str | None) -> At:
-    from raftlog.restore.restore_points import LATEST
+    from raftlog.ops.restore.restore_points import LATEST
 
     if text is None:
         return None
@@ -321,7 +321,7 @@ def parse_at(text: str | None) -> At:
 def show_restore_points(
     session: CommandSession, archive: str, settings: dict[str, str], at: At
 ) -> int:
-    from raftlog.restore.procedure import restore_points_of
+    from raftlog.ops.restore.procedure import restore_points_of
 
     times_ms = restore_points_of(
         archive, settings, at=at, on_progress=lambda progress: print_warning(progress.text)

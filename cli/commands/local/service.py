@@ -55,7 +55,7 @@ def service(
 
     The unit of `raftlog up` runs its jobs, and the console and the registry if its last start did.
     """
-    from raftlog.local.service.systemd_unit import USER_DEFAULT, is_cluster
+    from raftlog.ops.local.service.systemd_unit import USER_DEFAULT, is_cluster
 
     if directory.suffix == ".toml" and not directory.is_dir():
         unit = _jobs_unit(directory, USER_DEFAULT if user is None else user)
@@ -70,16 +70,16 @@ def service(
 
 
 def _jobs_unit(file: Path, user: str) -> str:
-    from raftlog.jobs.runtime.job_file import read_jobs
-    from raftlog.local.service.systemd_unit import jobs_unit_of
-    from raftlog.pipeline.kinds import KINDS
+    from raftlog.ops.local.service.systemd_unit import jobs_unit_of
+    from raftlog.pipelines.jobs.runtime.job_file import read_jobs
+    from raftlog.pipelines.pipeline.kinds import KINDS
 
     read_jobs(file, KINDS)  # Only the service has the variables, so the values are not checked.
     return jobs_unit_of(file, user=user)
 
 
 def _cluster_unit(directory: Path, user: str | None, *, insecure: bool) -> str:
-    from raftlog.local.service.systemd_unit import cluster_unit_of, cluster_warnings
+    from raftlog.ops.local.service.systemd_unit import cluster_unit_of, cluster_warnings
 
     unit = cluster_unit_of(directory, user=user, insecure=insecure)
     for warning in cluster_warnings(directory, user=user):
@@ -88,9 +88,9 @@ def _cluster_unit(directory: Path, user: str | None, *, insecure: bool) -> str:
 
 
 def _node_unit(directory: Path, user: str, *, insecure: bool) -> str:
-    from raftlog.local.files.machine_files import left_out_warning, machine_directory
-    from raftlog.local.files.node_files import CONFIG_FILE
-    from raftlog.local.service.systemd_unit import unit_of
+    from raftlog.ops.local.files.machine_files import left_out_warning, machine_directory
+    from raftlog.ops.local.files.node_files import CONFIG_FILE
+    from raftlog.ops.local.service.systemd_unit import unit_of
 
     unit = unit_of(directory, user=user, insecure=insecure)
     is_node_directory = (

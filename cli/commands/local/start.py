@@ -10,13 +10,13 @@ from typing import Annotated
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.config.variables import HEALTH_LISTENER, NEW_CLUSTER_AT
-from raftlog.local.files.machine_files import left_out_warning, machine_to_run
-from raftlog.local.files.moved_paths import correct_paths_of_node
-from raftlog.local.files.node_files import CONFIG_FILE
-from raftlog.local.service.service_options import service_options
-from raftlog.system.signals import STOP_SIGNALS
+from raftlog.base.config.variables import HEALTH_LISTENER, NEW_CLUSTER_AT
+from raftlog.base.system.signals import STOP_SIGNALS
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.ops.local.files.machine_files import left_out_warning, machine_to_run
+from raftlog.ops.local.files.moved_paths import correct_paths_of_node
+from raftlog.ops.local.files.node_files import CONFIG_FILE
+from raftlog.ops.local.service.service_options import service_options
 
 from ...command import Command
 from ...common_options import CLUSTER_OPTIONS, ignores
@@ -125,7 +125,7 @@ def start(
         print_warning(warning)
     # Record signals instead of raising them: an import could swallow a KeyboardInterrupt.
     with noting_signals() as is_stopped:
-        from raftlog.server import run
+        from raftlog.node.server import run
 
         return run.main(
             config,
@@ -136,8 +136,8 @@ def start(
 
 
 def _start_machine(directory: Path, settings: dict[str, str], log_file: Path | None) -> int:
-    from raftlog.local.service.machine_run import run_machine
-    from raftlog.local.up.up import Stop
+    from raftlog.ops.local.service.machine_run import run_machine
+    from raftlog.ops.local.up.up import Stop
 
     stop = Stop()
     for number in STOP_SIGNALS:

@@ -7,13 +7,13 @@ from typing import Any
 
 import typer
 
-from raftlog.admin.evidence import READY
-from raftlog.client.session import Session
-from raftlog.local.files.machine_files import check_not_machine
-from raftlog.local.files.node_files import prepared_nodes
-from raftlog.local.up.running import DIRECTORY_DEFAULT, lack_of_room, process_of
-from raftlog.local.up.status import ClusterStatus, admin_config, cluster_status
-from raftlog.text.shell import shell_command
+from raftlog.base.text.shell import shell_command
+from raftlog.clients.admin.evidence import READY
+from raftlog.clients.client.session import Session
+from raftlog.ops.local.files.machine_files import check_not_machine
+from raftlog.ops.local.files.node_files import prepared_nodes
+from raftlog.ops.local.up.running import DIRECTORY_DEFAULT, lack_of_room, process_of
+from raftlog.ops.local.up.status import ClusterStatus, admin_config, cluster_status
 
 from ...command import CommandSession, command
 from ...common_options import CLUSTER_CHOICE

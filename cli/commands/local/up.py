@@ -10,17 +10,17 @@ from typing import Annotated
 
 import typer
 
-from raftlog.client.session import BOOTSTRAP_DEFAULT
-from raftlog.local.monitoring.prometheus import how_to_watch
-from raftlog.local.processes import raftlog_command
-from raftlog.local.up.local_jobs import JOBS_FILE
-from raftlog.local.up.running import DIRECTORY_DEFAULT, LOG_OF_UP
-from raftlog.local.up.up import Stop, open_cluster, run_cluster
-from raftlog.local.up.up_options import UpOptions, limits_in
-from raftlog.local.variables_file import variables_of
-from raftlog.server.log_file import LogFile
-from raftlog.system import background
-from raftlog.system.signals import STOP_SIGNALS
+from raftlog.base.system import background
+from raftlog.base.system.signals import STOP_SIGNALS
+from raftlog.clients.children.processes import raftlog_command
+from raftlog.clients.children.variables_file import variables_of
+from raftlog.clients.client.session import BOOTSTRAP_DEFAULT
+from raftlog.node.server.log_file import LogFile
+from raftlog.ops.local.monitoring.prometheus import how_to_watch
+from raftlog.ops.local.up.local_jobs import JOBS_FILE
+from raftlog.ops.local.up.running import DIRECTORY_DEFAULT, LOG_OF_UP
+from raftlog.ops.local.up.up import Stop, open_cluster, run_cluster
+from raftlog.ops.local.up.up_options import UpOptions, limits_in
 
 from ...command import CommandSession, command
 from ...common_options import Given
@@ -217,7 +217,7 @@ def up(
 
 
 def _confirm_losses(options: UpOptions) -> None:
-    from raftlog.local.up.setting_losses import setting_losses  # Its imports are slow.
+    from raftlog.ops.local.up.setting_losses import setting_losses  # Its imports are slow.
 
     losses = setting_losses(options)
     for line in losses:

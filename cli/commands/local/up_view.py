@@ -12,16 +12,16 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
-from raftlog.admin.evidence import ELECTING, READY, SILENT
-from raftlog.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
-from raftlog.client.session import BOOTSTRAP_DEFAULT
-from raftlog.local.files.durability import describe_durability
-from raftlog.local.up.supervisor import NodeState
-from raftlog.local.up.up import Observer, OpenCluster, Ready
-from raftlog.system.clocks import wall_ms
-from raftlog.system.shells import SHELL
-from raftlog.text.display import counted, printable
-from raftlog.text.shell import shell_command
+from raftlog.base.system.clocks import wall_ms
+from raftlog.base.system.shells import SHELL
+from raftlog.base.text.display import counted, printable
+from raftlog.base.text.shell import shell_command
+from raftlog.clients.admin.evidence import ELECTING, READY, SILENT
+from raftlog.clients.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
+from raftlog.clients.client.session import BOOTSTRAP_DEFAULT
+from raftlog.ops.local.files.durability import describe_durability
+from raftlog.ops.local.up.supervisor import NodeState
+from raftlog.ops.local.up.up import Observer, OpenCluster, Ready
 
 from ...terminal.output import LiveDisplay, print_json, print_text
 
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.text import Text
 
-    from raftlog.local.up.supervisor import NodeProcess
-    from raftlog.local.up.up_watch import ClusterView, News
-    from raftlog.protocol.history import ClusterEvent
-    from raftlog.server.log_file import LogFile
+    from raftlog.base.protocol.history import ClusterEvent
+    from raftlog.node.server.log_file import LogFile
+    from raftlog.ops.local.up.supervisor import NodeProcess
+    from raftlog.ops.local.up.up_watch import ClusterView, News
 
 LINES_KEPT: Final = 200  # The terminal shows as many as fit.
 EVENTS_KEPT: Final = 20_000  # A thousand of them may share a line.
@@ -128,7 +128,7 @@ class View(Observer):
             print_text(f"{time.strftime('%H:%M:%S')} {text}")
 
     def tell(self, news: News) -> None:
-        from raftlog.admin.event_text import clock_time, lines_of
+        from raftlog.clients.admin.event_text import clock_time, lines_of
 
         lines = [_Line(line.time_ms, line.text) for line in lines_of(news.events)]
         lines += (_Line(note.time_ms, note.text) for note in news.notes)
@@ -177,7 +177,7 @@ class JsonView(View):
         )
 
     def tell(self, news: News) -> None:
-        from raftlog.admin.event_text import sentence_of
+        from raftlog.clients.admin.event_text import sentence_of
 
         for event in news.events:
             self._line("history", text=sentence_of(event), change=asdict(event))
@@ -239,8 +239,8 @@ class LiveView(View):
         self._display.draw(force=True)
 
     def tell(self, news: News) -> None:
-        from raftlog.admin.event_text import lines_of
-        from raftlog.admin.failovers import FAILOVER
+        from raftlog.clients.admin.event_text import lines_of
+        from raftlog.clients.admin.failovers import FAILOVER
 
         if news.events:
             self._events.extend(news.events)
@@ -334,7 +334,7 @@ class LiveView(View):
 def _text_of(line: _Line) -> Text:
     from rich.text import Text
 
-    from raftlog.admin.event_text import clock_time
+    from raftlog.clients.admin.event_text import clock_time
 
     return Text.assemble((clock_time(line.time_ms), "dim"), " ", (printable(line.text), line.style))
 

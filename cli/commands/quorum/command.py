@@ -110,8 +110,8 @@ def init(
     If a node has lost its disk, prepare it again in the same way: the command is in the
     server.properties of the other nodes. It copies its data from them.
     """
-    from raftlog.local.files.durability import with_durability
-    from raftlog.local.nodes.new_node import prepare_node, with_rack
+    from raftlog.ops.local.files.durability import with_durability
+    from raftlog.ops.local.nodes.new_node import prepare_node, with_rack
 
     settings = with_durability(parse_pairs(overrides, "--set"), durable)
     node = prepare_node(

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
+from raftlog.clients.client.errors import InvalidArgument
 
 from ...command import CommandSession, command
 from ...terminal.output import confirm, print_json, print_rows, print_text
 from .command import app
 
 if TYPE_CHECKING:
-    from raftlog.datadir.recovery import Plan
+    from raftlog.ops.datadir.recovery import Plan
 
 
 @command(
@@ -68,7 +68,7 @@ def recover(
     A damaged log is read past the damage, and topics that it has lost are rebuilt from the
     directories of their partitions. This is also the way back for the only controller of a cluster.
     """
-    from raftlog.local.nodes.lost_quorum import notes_of, recover_quorum, undo_recovery
+    from raftlog.ops.local.nodes.lost_quorum import notes_of, recover_quorum, undo_recovery
 
     if dry_run and undo:
         raise InvalidArgument("--dry-run and --undo can't be combined")

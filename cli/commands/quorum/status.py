@@ -8,10 +8,10 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.evidence import Evidence
-from raftlog.admin.quorum import QuorumAdmin, QuorumDescription, description_of
-from raftlog.client.brokers import Brokers
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.evidence import Evidence
+from raftlog.clients.admin.quorum import QuorumAdmin, QuorumDescription, description_of
+from raftlog.clients.client.brokers import Brokers
 
 from ...command import CommandSession, command
 from ...terminal.output import print_json, print_pairs, print_rows, print_text

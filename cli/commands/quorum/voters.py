@@ -6,10 +6,10 @@ from typing import Annotated
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.queries.quorum import AddressNeeded
-from raftlog.admin.quorum import QuorumAdmin
-from raftlog.client.errors import Refused
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.queries.quorum import AddressNeeded
+from raftlog.clients.admin.quorum import QuorumAdmin
+from raftlog.clients.client.errors import Refused
 
 from ...command import CommandSession, command
 from ...terminal.output import print_json, print_text

@@ -1,6 +1,7 @@
 """`raftlog produce`, `consume`, `sql` and `sink`.
 
-The work is done in `raftlog.records` and `raftlog.tables`. Start with the file of a command:
+The work is done in `raftlog.clients.records` and `raftlog.pipelines.tables`. Start with the file of
+a command:
 
 produce.py, consume.py, sql.py, sink.py
 

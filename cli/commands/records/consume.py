@@ -10,20 +10,20 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.admin.queries.offsets import OFFSET_MAX
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import InvalidArgument
-from raftlog.records.consuming import COMMAND, OFFSET_MIN, ConsumeOptions, Consumption
-from raftlog.records.librdkafka_producer.ignored_properties import warn_for_reader
-from raftlog.records.record_reader.reader import (
+from raftlog.clients.admin.queries.offsets import OFFSET_MAX
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.records.consuming import COMMAND, OFFSET_MIN, ConsumeOptions, Consumption
+from raftlog.clients.records.librdkafka_producer.ignored_properties import warn_for_reader
+from raftlog.clients.records.record_reader.reader import (
     ISOLATIONS,
     READ_COMMITTED,
     Reader,
 )
-from raftlog.records.share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
-from raftlog.records.text.csv_output import CellGuard
-from raftlog.records.text.output_formats import Format
-from raftlog.records.text.record_types import Consumed
+from raftlog.clients.records.share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
+from raftlog.clients.records.text.csv_output import CellGuard
+from raftlog.clients.records.text.output_formats import Format
+from raftlog.clients.records.text.record_types import Consumed
 
 from ...command import CommandSession, command
 from ...completion import complete_group

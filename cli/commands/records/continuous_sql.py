@@ -8,22 +8,22 @@ from dataclasses import replace
 from typing import Final
 from zoneinfo import available_timezones
 
-from raftlog.admin.connected import connect
-from raftlog.client.errors import InvalidArgument, as_invalid_argument
-from raftlog.extras import needed_for
-from raftlog.jobs.query.options import (
+from raftlog.base.extras import needed_for
+from raftlog.base.system.pipes import check_reader
+from raftlog.base.text.numbers import parse_size
+from raftlog.base.text.times import parse_duration
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.client.errors import InvalidArgument, as_invalid_argument
+from raftlog.clients.records.text.csv_output import CellGuard
+from raftlog.pipelines.jobs.query.options import (
     MEMORY_BYTES_DEFAULT,
     UTC,
     WINDOW_START,
     Options,
     errors_topic_of,
 )
-from raftlog.jobs.runtime.logged import WarningLog
-from raftlog.jobs.runtime.work import OnReport, Task, Work, work_id_of
-from raftlog.records.text.csv_output import CellGuard
-from raftlog.system.pipes import check_reader
-from raftlog.text.numbers import parse_size
-from raftlog.text.times import parse_duration
+from raftlog.pipelines.jobs.runtime.logged import WarningLog
+from raftlog.pipelines.jobs.runtime.work import OnReport, Task, Work, work_id_of
 
 from ...command import CommandSession
 from ...exits import EXIT_INTERRUPTED
@@ -86,7 +86,7 @@ def continuous_task(
 
 
 def _renew_position(session: CommandSession, options: Options) -> None:
-    from raftlog.jobs.query.paused import renew_position
+    from raftlog.pipelines.jobs.query.paused import renew_position
 
     if options.target is not None:
         renew_position(session, options.target)
@@ -97,10 +97,10 @@ def _opened(
     session: CommandSession, options: Options, form: str, guard: CellGuard
 ) -> Iterator[Work]:
     with needed_for("raftlog sql", extra="tables"):
-        from raftlog.jobs.query.named_topics import with_full_names
-        from raftlog.jobs.query.steps import ContinuousQuery, Signals
-        from raftlog.jobs.query.target import Target
-        from raftlog.tables.client import TableClient
+        from raftlog.pipelines.jobs.query.named_topics import with_full_names
+        from raftlog.pipelines.jobs.query.steps import ContinuousQuery, Signals
+        from raftlog.pipelines.jobs.query.target import Target
+        from raftlog.pipelines.tables.client import TableClient
 
         from .follow_output import Screen
 
@@ -126,8 +126,8 @@ def _opened(
 
 def _check(session: CommandSession, options: Options) -> list[str]:
     with needed_for("raftlog sql", extra="tables"):
-        from raftlog.jobs.query.checks import problems_of
-        from raftlog.tables.client import TableClient
+        from raftlog.pipelines.jobs.query.checks import problems_of
+        from raftlog.pipelines.tables.client import TableClient
 
     with connect(TableClient, session) as client:
         return problems_of(client, options)

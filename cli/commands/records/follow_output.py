@@ -10,13 +10,13 @@ from typing import Final
 import pyarrow as pa
 from rich.text import Text
 
-from raftlog.client.progress import Status
-from raftlog.jobs.query.output import BadRecord, Firsts, Output
-from raftlog.jobs.query.position import Position
-from raftlog.records.text.csv_output import CellGuard
-from raftlog.tables.rows import texts_of
-from raftlog.tables.scan import Topic
-from raftlog.text.display import counted
+from raftlog.base.text.display import counted
+from raftlog.clients.client.progress import Status
+from raftlog.clients.records.text.csv_output import CellGuard
+from raftlog.pipelines.jobs.query.output import BadRecord, Firsts, Output
+from raftlog.pipelines.jobs.query.position import Position
+from raftlog.pipelines.tables.rows import texts_of
+from raftlog.pipelines.tables.scan import Topic
 
 from ...terminal.output import LiveDisplay, print_text, table_text
 from .table_output import print_batches

@@ -8,16 +8,27 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.client.interrupts import Interrupts
-from raftlog.records.consuming import ConsumeOptions
-from raftlog.records.record_reader.reader import DELIVERY_WAIT_S, POLL_S, Chunk, Events, Reader
-from raftlog.records.share_groups.share_reader import ShareReader
-from raftlog.records.text.csv_output import CSV_HEADER, CellGuard, csv_record
-from raftlog.records.text.output_formats import Format, compile_format, json_lines, printable_bytes
-from raftlog.records.text.record_types import Consumed
-from raftlog.system.pipes import Delivery, check_reader
-from raftlog.text.display import printable
+from raftlog.base.system.pipes import Delivery, check_reader
+from raftlog.base.text.display import printable
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.client.interrupts import Interrupts
+from raftlog.clients.records.consuming import ConsumeOptions
+from raftlog.clients.records.record_reader.reader import (
+    DELIVERY_WAIT_S,
+    POLL_S,
+    Chunk,
+    Events,
+    Reader,
+)
+from raftlog.clients.records.share_groups.share_reader import ShareReader
+from raftlog.clients.records.text.csv_output import CSV_HEADER, CellGuard, csv_record
+from raftlog.clients.records.text.output_formats import (
+    Format,
+    compile_format,
+    json_lines,
+    printable_bytes,
+)
+from raftlog.clients.records.text.record_types import Consumed
 
 from ...terminal.output import StatusLine, print_error
 

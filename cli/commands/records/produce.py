@@ -13,38 +13,41 @@ from typing import TYPE_CHECKING, Annotated, Any, BinaryIO, Final
 
 import typer
 
-from raftlog.admin.queries.topics import ensure_topic
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, Interrupted, InvalidArgument
-from raftlog.records.delivery_problems import Refusal
-from raftlog.records.librdkafka_producer.file_check import Limits, limits_of
-from raftlog.records.librdkafka_producer.partitioners import named_partitioner
-from raftlog.records.librdkafka_producer.placement import Placement
-from raftlog.records.librdkafka_producer.producers import (
+from raftlog.base.system.files import can_seek
+from raftlog.base.system.terminal import END_OF_INPUT_KEYS
+from raftlog.base.text.compression import READABLE
+from raftlog.base.text.decoding import encode_argument
+from raftlog.base.text.shell import shell_command
+from raftlog.base.text.spelling import as_option
+from raftlog.clients.admin.queries.topics import ensure_topic
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError, Interrupted, InvalidArgument
+from raftlog.clients.records.delivery_problems import Refusal
+from raftlog.clients.records.librdkafka_producer.file_check import Limits, limits_of
+from raftlog.clients.records.librdkafka_producer.partitioners import named_partitioner
+from raftlog.clients.records.librdkafka_producer.placement import Placement
+from raftlog.clients.records.librdkafka_producer.producers import (
     DELIVERY_TIMEOUT_S_DEFAULT,
     has_topic,
 )
-from raftlog.records.librdkafka_producer.sender import POLL_EVERY, Sender
-from raftlog.records.librdkafka_producer.source_partitions import with_partitions
-from raftlog.records.librdkafka_producer.topic_partitioner import TopicPartitioner, partitioner_of
-from raftlog.records.producing import ProduceOptions
-from raftlog.records.schemas.registry_access import NO_REGISTRY
-from raftlog.records.text.input import (
+from raftlog.clients.records.librdkafka_producer.sender import POLL_EVERY, Sender
+from raftlog.clients.records.librdkafka_producer.source_partitions import with_partitions
+from raftlog.clients.records.librdkafka_producer.topic_partitioner import (
+    TopicPartitioner,
+    partitioner_of,
+)
+from raftlog.clients.records.producing import ProduceOptions
+from raftlog.clients.records.schemas.registry_access import NO_REGISTRY
+from raftlog.clients.records.text.input import (
     Layout,
     is_named_csv,
     opened,
     table_options,
 )
-from raftlog.records.text.input_formats import AS_BYTES
-from raftlog.records.text.record_types import Headers, Record
-from raftlog.records.text.rejects import Rejects
-from raftlog.system.files import can_seek
-from raftlog.system.terminal import END_OF_INPUT_KEYS
-from raftlog.tables import DERIVE
-from raftlog.text.compression import READABLE
-from raftlog.text.decoding import encode_argument
-from raftlog.text.shell import shell_command
-from raftlog.text.spelling import as_option
+from raftlog.clients.records.text.input_formats import AS_BYTES
+from raftlog.clients.records.text.record_types import Headers, Record
+from raftlog.clients.records.text.rejects import Rejects
+from raftlog.pipelines.tables import DERIVE
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
@@ -66,7 +69,7 @@ from .typed_csv import types_for_csv
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError
 
-    from raftlog.records.librdkafka_producer.connection_watch import WatchedProducer
+    from raftlog.clients.records.librdkafka_producer.connection_watch import WatchedProducer
 
 # The values of --acks, and the same for `Admin.produce`.
 ACKS: Final[dict[str, str | int]] = {"0": 0, "1": 1, "all": "all", "-1": "all"}

@@ -11,26 +11,26 @@ from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.records.librdkafka_producer.expiry import ExpiryCheck
-from raftlog.records.librdkafka_producer.file_check import (
+from raftlog.base.text.compression import Damaged
+from raftlog.base.text.spelling import as_option
+from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.records.librdkafka_producer.expiry import ExpiryCheck
+from raftlog.clients.records.librdkafka_producer.file_check import (
     NOTHING_SENT,
     Needs,
     is_regular,
     read_through,
 )
-from raftlog.records.librdkafka_producer.producers import RECORD_BYTES_MAX
-from raftlog.records.librdkafka_producer.recent_records import Recent, recent_records
-from raftlog.records.producing import PlainCheck, ProduceOptions, with_original_topic
-from raftlog.records.text import hints
-from raftlog.records.text.input import Layout, lines_from, table_kind, uncut, whole_of
-from raftlog.records.text.input_formats import AS_BYTES
-from raftlog.records.text.record_types import ANY_PARTITION, Record
-from raftlog.records.text.rejects import RefusedLines
-from raftlog.records.text.skipping import Skipping
-from raftlog.tables import DERIVE
-from raftlog.text.compression import Damaged
-from raftlog.text.spelling import as_option
+from raftlog.clients.records.librdkafka_producer.producers import RECORD_BYTES_MAX
+from raftlog.clients.records.librdkafka_producer.recent_records import Recent, recent_records
+from raftlog.clients.records.producing import PlainCheck, ProduceOptions, with_original_topic
+from raftlog.clients.records.text import hints
+from raftlog.clients.records.text.input import Layout, lines_from, table_kind, uncut, whole_of
+from raftlog.clients.records.text.input_formats import AS_BYTES
+from raftlog.clients.records.text.record_types import ANY_PARTITION, Record
+from raftlog.clients.records.text.rejects import RefusedLines
+from raftlog.clients.records.text.skipping import Skipping
+from raftlog.pipelines.tables import DERIVE
 
 from ...command import CommandSession
 from ...terminal.output import print_error, print_json, print_text, progress_bar

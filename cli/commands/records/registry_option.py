@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.client.session import Session
-from raftlog.extras import needed_for
-from raftlog.records.schemas import registry_access
-from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX
+from raftlog.base.extras import needed_for
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.client.session import Session
+from raftlog.clients.records.schemas import registry_access
+from raftlog.clients.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX
 
 if TYPE_CHECKING:
-    from raftlog.records.schemas.registry import SchemaRegistry
+    from raftlog.clients.records.schemas.registry import SchemaRegistry
 
 RegistryOption = Annotated[
     str | None,
@@ -31,7 +31,7 @@ RegistryOption = Annotated[
 def open_registry(session: Session, url: str) -> SchemaRegistry:
     """Open the registry of --registry. The errors name the option. Raises ClientError."""
     with needed_for("--registry", extra="registry"):
-        import raftlog.records.schemas.registry  # noqa: F401
+        import raftlog.clients.records.schemas.registry  # noqa: F401
     if url == FROM_PROPERTIES and f"{PREFIX}url" not in session.properties:
         raise InvalidArgument(
             f"--registry {FROM_PROPERTIES} needs {PREFIX}url in the client properties; see --config"

@@ -13,19 +13,26 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.queries.partitions import is_pattern
-from raftlog.client.errors import InvalidArgument
-from raftlog.jobs.runtime.job_file import NAME
-from raftlog.jobs.runtime.logged import WarningLog
-from raftlog.jobs.runtime.work import Decisions, Destination, OnReport, Task, Work, work_id_of
-from raftlog.jobs.sink import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
-from raftlog.jobs.sink.destinations import Tables, job_name_of, matching, published
-from raftlog.jobs.sink.paused import renew_groups
-from raftlog.records.schemas.declared_types import parse_declaration, without_topic
-from raftlog.system.memory import release_large_buffers, share_heap
-from raftlog.text.display import counted
-from raftlog.text.passwords import without_passwords
+from raftlog.base.system.memory import release_large_buffers, share_heap
+from raftlog.base.text.display import counted
+from raftlog.base.text.passwords import without_passwords
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.queries.partitions import is_pattern
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.records.schemas.declared_types import parse_declaration, without_topic
+from raftlog.pipelines.jobs.runtime.job_file import NAME
+from raftlog.pipelines.jobs.runtime.logged import WarningLog
+from raftlog.pipelines.jobs.runtime.work import (
+    Decisions,
+    Destination,
+    OnReport,
+    Task,
+    Work,
+    work_id_of,
+)
+from raftlog.pipelines.jobs.sink import INTERVAL_S_DEFAULT, POSTGRES_INTERVAL_S_DEFAULT
+from raftlog.pipelines.jobs.sink.destinations import Tables, job_name_of, matching, published
+from raftlog.pipelines.jobs.sink.paused import renew_groups
 
 from ...command import CommandSession, command
 from ...exits import EXIT_INTERRUPTED
@@ -35,11 +42,11 @@ from .sql import REGISTRY_HELP
 from .table_options import TypesOption, parse_interval
 
 if TYPE_CHECKING:
-    from raftlog.jobs.sink.bad_records.rows import Reason
-    from raftlog.jobs.sink.options import Committed, Options, Repaired
-    from raftlog.jobs.sink.sink import Sink
-    from raftlog.jobs.sink.stores.store import Store
-    from raftlog.tables.client import TableClient
+    from raftlog.pipelines.jobs.sink.bad_records.rows import Reason
+    from raftlog.pipelines.jobs.sink.options import Committed, Options, Repaired
+    from raftlog.pipelines.jobs.sink.sink import Sink
+    from raftlog.pipelines.jobs.sink.stores.store import Store
+    from raftlog.pipelines.tables.client import TableClient
 
 _PRINTING: Final = threading.Lock()  # The sinks of a pattern run on several threads.
 TOPIC_HELP: Final = "The topic to copy, or a pattern such as 'shop.public.*'."
@@ -170,10 +177,10 @@ def sink(
 
     # This imports Arrow, which the process that only starts jobs should not load.
     def options_of(topic: str) -> Options:
-        from raftlog.jobs.sink.options import Options
-        from raftlog.jobs.sink.patterns.pattern_sink import THREAD_COUNT
-        from raftlog.tables.declared import Wanted
-        from raftlog.tables.lake_partitions import parse_partitions
+        from raftlog.pipelines.jobs.sink.options import Options
+        from raftlog.pipelines.jobs.sink.patterns.pattern_sink import THREAD_COUNT
+        from raftlog.pipelines.tables.declared import Wanted
+        from raftlog.pipelines.tables.lake_partitions import parse_partitions
 
         return Options(
             until_end=until_end or repair,
@@ -212,7 +219,7 @@ def sink(
 
 
 def _set_aside(destination: Destination, topic: str) -> list[str]:
-    from raftlog.jobs.sink.refilling import set_aside
+    from raftlog.pipelines.jobs.sink.refilling import set_aside
 
     return set_aside(destination, topic)
 
@@ -236,7 +243,7 @@ def _opened(
     options = options_of(topic)
     log = WarningLog(_warn)
 
-    from raftlog.tables.client import TableClient
+    from raftlog.pipelines.tables.client import TableClient
 
     def work(is_stopped: Callable[[], bool], report: OnReport) -> int:
         is_complete = copier.run(is_stopped, log.added_to(report))
@@ -267,8 +274,8 @@ def _opened_pattern(
     tables.check_place()
     options = options_of(destination.topics)
 
-    from raftlog.jobs.sink.patterns.pattern_sink import PatternSink
-    from raftlog.tables.client import TableClient
+    from raftlog.pipelines.jobs.sink.patterns.pattern_sink import PatternSink
+    from raftlog.pipelines.tables.client import TableClient
 
     def new_sink(topic: str, store: Store) -> Sink:
         fields = (
@@ -305,7 +312,7 @@ def _new_sink(
     json_fields: Mapping[str, str] | None,
 ) -> Sink:
     """Return a sink that prints each commit: as JSON with `json_fields`, or else as text."""
-    from raftlog.jobs.sink.sink import Sink
+    from raftlog.pipelines.jobs.sink.sink import Sink
 
     def print_commit(commit: Committed) -> None:
         places = (store.place, copier.output.errors.place)
@@ -336,7 +343,7 @@ def _check(
     with closing(Tables(destination)) as tables:
         tables.check_place()
 
-        from raftlog.jobs.sink.checks import check_sink
+        from raftlog.pipelines.jobs.sink.checks import check_sink
 
         return check_sink(session, tables, options_of(destination.topics))
 

@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from raftlog.admin.arguments import timestamp_of
-from raftlog.admin.connected import connect
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.extras import needed_for
-from raftlog.jobs.query.options import Options
-from raftlog.jobs.runtime.work import Task
-from raftlog.records.librdkafka_producer.ignored_properties import warn_for_reader
-from raftlog.records.record_reader.reader import Events
-from raftlog.records.text.csv_output import CellGuard
-from raftlog.records.text.input import lines_from, opened
-from raftlog.tables import SAMPLE_DEFAULT
-from raftlog.text.decoding import NotText
-from raftlog.text.shell import shell_command
+from raftlog.base.extras import needed_for
+from raftlog.base.text.decoding import NotText
+from raftlog.base.text.shell import shell_command
+from raftlog.clients.admin.arguments import timestamp_of
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.records.librdkafka_producer.ignored_properties import warn_for_reader
+from raftlog.clients.records.record_reader.reader import Events
+from raftlog.clients.records.text.csv_output import CellGuard
+from raftlog.clients.records.text.input import lines_from, opened
+from raftlog.pipelines.jobs.query.options import Options
+from raftlog.pipelines.jobs.runtime.work import Task
+from raftlog.pipelines.tables import SAMPLE_DEFAULT
 
 from ...command import CommandSession, command
 from ...exits import EXIT_OK
@@ -38,7 +38,7 @@ from .table_options import ExactTextOption, TypesOption, parse_interval
 from .table_output import FORMS, Warnings, print_batches, save_batches
 
 if TYPE_CHECKING:
-    from raftlog.tables.client import TableClient
+    from raftlog.pipelines.tables.client import TableClient
 
 # The records from which tab completion infers columns. They are few, because the user waits.
 COMPLETION_SAMPLE: Final = 1000
@@ -266,11 +266,11 @@ def run_once(
     registry: str | None,
 ) -> int:
     with needed_for("raftlog sql", extra="tables"):
-        from raftlog.tables import files
-        from raftlog.tables.client import TableClient
-        from raftlog.tables.late_values import LateValues, with_restarts
-        from raftlog.tables.sql.engine import check_options
-        from raftlog.tables.sql.engine import query as run_query
+        from raftlog.pipelines.tables import files
+        from raftlog.pipelines.tables.client import TableClient
+        from raftlog.pipelines.tables.late_values import LateValues, with_restarts
+        from raftlog.pipelines.tables.sql.engine import check_options
+        from raftlog.pipelines.tables.sql.engine import query as run_query
 
     if output is not None:
         files.check_new(output)
@@ -382,7 +382,7 @@ def statements_of(query: str | None, file: Path | None) -> list[str]:
     if query is not None and query != "-":
         return [query]
     with needed_for("raftlog sql", extra="tables"):
-        from raftlog.tables.sql.text import split_statements
+        from raftlog.pipelines.tables.sql.text import split_statements
 
     name = "the input" if file is None else str(file)
     with nullcontext(sys.stdin.buffer) if file is None else opened(file) as source:
@@ -399,7 +399,7 @@ def statements_of(query: str | None, file: Path | None) -> list[str]:
 def run_shell(
     client: TableClient, run: Callable[[str], None], *, registry: str | None, sample: int
 ) -> None:
-    from raftlog.tables.sql.completion import Completer
+    from raftlog.pipelines.tables.sql.completion import Completer
 
     from .sql_shell import Shell
 

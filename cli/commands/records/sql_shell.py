@@ -7,12 +7,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
-from raftlog.client.errors import ClientError
-from raftlog.client.profiles import NoHome, profiles_file
-from raftlog.system.line_editing import editing_lines
-from raftlog.system.terminal import END_OF_INPUT_KEYS
-from raftlog.tables.sql.completion import WORD_BREAKS, Completer
-from raftlog.tables.sql.text import split_statements
+from raftlog.base.system.line_editing import editing_lines
+from raftlog.base.system.terminal import END_OF_INPUT_KEYS
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.profiles import NoHome, profiles_file
+from raftlog.pipelines.tables.sql.completion import WORD_BREAKS, Completer
+from raftlog.pipelines.tables.sql.text import split_statements
 
 from ...terminal.output import print_error, print_text
 from ...terminal.signals import forget_ctrl_c

@@ -10,23 +10,23 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from raftlog.admin.connected import connect
-from raftlog.client.errors import InvalidArgument
-from raftlog.extras import needed_for
-from raftlog.records.producing import ProduceOptions
-from raftlog.records.schemas.registry_access import LOCAL
-from raftlog.records.text.input import Layout
-from raftlog.records.text.input_formats import Refuse
-from raftlog.records.text.record_types import Record
-from raftlog.tables import DERIVE
+from raftlog.base.extras import needed_for
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.records.producing import ProduceOptions
+from raftlog.clients.records.schemas.registry_access import LOCAL
+from raftlog.clients.records.text.input import Layout
+from raftlog.clients.records.text.input_formats import Refuse
+from raftlog.clients.records.text.record_types import Record
+from raftlog.pipelines.tables import DERIVE
 
 from ...command import CommandSession
 from .registry_option import open_registry
 
 if TYPE_CHECKING:
-    from raftlog.records.schemas.codec import Schema
-    from raftlog.records.schemas.registry import SchemaRegistry
-    from raftlog.tables.writing import Rows
+    from raftlog.clients.records.schemas.codec import Schema
+    from raftlog.clients.records.schemas.registry import SchemaRegistry
+    from raftlog.pipelines.tables.writing import Rows
 
 
 def table_rows(
@@ -45,9 +45,9 @@ def table_rows(
             "--tombstones and --encoding"
         )
     with needed_for(kind, extra="tables"):
-        from raftlog.tables.row_files import read_rows
-        from raftlog.tables.writing import Rows
-        from raftlog.tables.written_back import as_topic_rows
+        from raftlog.pipelines.tables.row_files import read_rows
+        from raftlog.pipelines.tables.writing import Rows
+        from raftlog.pipelines.tables.written_back import as_topic_rows
     file = read_rows(source, kind)
     key_columns = None
     if layout.key_field is not None:
@@ -77,7 +77,7 @@ def registry_for_rows(
     warn: Callable[[str], None],
 ) -> SchemaRegistry | None:
     """Choose the registry for a table as `raftlog.write` does. Raises ClientError."""
-    from raftlog.tables.client import TableClient
+    from raftlog.pipelines.tables.client import TableClient
 
     if options.allows_plain:
         return None

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.admin.checked_calls import seconds_of
+from raftlog.clients.admin.checked_calls import seconds_of
 
 INTERVAL_S_MAX: Final = 86_400
 

@@ -11,13 +11,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from raftlog.admin.connected import connect
-from raftlog.client.progress import Status
-from raftlog.extras import needed_for
-from raftlog.records.record_reader.reader import Events
-from raftlog.records.text.csv_output import CellGuard
-from raftlog.text import exact_json
-from raftlog.text.display import counted
+from raftlog.base.extras import needed_for
+from raftlog.base.text import exact_json
+from raftlog.base.text.display import counted
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.client.progress import Status
+from raftlog.clients.records.record_reader.reader import Events
+from raftlog.clients.records.text.csv_output import CellGuard
 
 from ...command import CommandSession
 from ...terminal.output import print_error, print_json, print_table, print_text
@@ -58,8 +58,8 @@ def print_batches(
     has_header: bool = True,
 ) -> None:
     """Print the rows in one of FORMS, while they are read. Only CSV can do without a header."""
-    from raftlog.tables.files import write_csv
-    from raftlog.tables.rows import json_rows
+    from raftlog.pipelines.tables.files import write_csv
+    from raftlog.pipelines.tables.rows import json_rows
 
     def batches() -> Iterator[pa.RecordBatch]:
         for batch in rows:
@@ -85,7 +85,7 @@ def _print_escaped_csv(
     schema: pa.Schema, batches: Iterable[pa.RecordBatch], guard: CellGuard, *, has_header: bool
 ) -> None:
     """Print CSV for a terminal, on which control characters must be escaped."""
-    from raftlog.tables.files import write_csv
+    from raftlog.pipelines.tables.files import write_csv
 
     text = io.BytesIO()
     write_csv(text, schema, batches, guard, has_header=has_header)
@@ -94,7 +94,7 @@ def _print_escaped_csv(
 
 def _print_pages(schema: pa.Schema, batches: Iterable[pa.RecordBatch], status: Status) -> None:
     """Print the rows as tables. A new one begins after PAGE_ROWS rows or PAGE_BYTES bytes."""
-    from raftlog.tables.rows import texts_of
+    from raftlog.pipelines.tables.rows import texts_of
 
     page: list[Sequence[object]] = []
     size_bytes = 0
@@ -122,7 +122,7 @@ def save_batches(
     as_json: bool,
     is_exact: bool,
 ) -> None:
-    from raftlog.tables.files import save
+    from raftlog.pipelines.tables.files import save
 
     guard = CellGuard(is_exact)
     count = save(path, schema, batches, guard)
@@ -147,10 +147,10 @@ def save_topic(
 ) -> None:
     """Write the committed records of a topic to a new Parquet or CSV file."""
     with needed_for("--output", extra="tables"):
-        from raftlog.tables.client import TableClient
-        from raftlog.tables.files import check_new
-        from raftlog.tables.late_values import LateValues, with_restarts
-        from raftlog.tables.table import Cut, batches_of
+        from raftlog.pipelines.tables.client import TableClient
+        from raftlog.pipelines.tables.files import check_new
+        from raftlog.pipelines.tables.late_values import LateValues, with_restarts
+        from raftlog.pipelines.tables.table import Cut, batches_of
     check_new(path)
     status = session.status()
     with raising_on_hangup(), connect(TableClient, session) as client:

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.client.session import Session
-from raftlog.extras import needed_for
-from raftlog.records.schemas.declared_types import (
+from raftlog.base.extras import needed_for
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.client.session import Session
+from raftlog.clients.records.schemas.declared_types import (
     ColumnType,
     Declaration,
     Place,
@@ -18,9 +18,9 @@ from raftlog.records.schemas.declared_types import (
     parse_type,
     text_of_place,
 )
-from raftlog.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX
-from raftlog.records.text.input_formats import Refuse
-from raftlog.records.text.record_types import Record
+from raftlog.clients.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX
+from raftlog.clients.records.text.input_formats import Refuse
+from raftlog.clients.records.text.record_types import Record
 
 from .registry_option import open_registry
 
@@ -70,7 +70,7 @@ def with_inferred_types(
 ) -> Declaration:
     """Read all rows, and add the types of the columns that have none. Raises ClientError."""
     with needed_for(f"--types {AUTO}", extra="tables"):
-        from raftlog.tables.sql.csv_types import infer_types
+        from raftlog.pipelines.tables.sql.csv_types import infer_types
     rows = (
         row._replace(
             cells={
@@ -105,10 +105,10 @@ def typed_records(
     The registry is used to look up `subject:NAME`, not to encode the records. Raises ClientError.
     """
     with needed_for("--types", extra="registry"):
-        from raftlog.records.schemas.typed_cells import TypedCells
+        from raftlog.clients.records.schemas.typed_cells import TypedCells
 
         if declared.schema_file is not None:
-            import raftlog.records.schemas.registry  # noqa: F401
+            import raftlog.clients.records.schemas.registry  # noqa: F401
     if registry is None and declared.subject is not None:
         registry = FROM_PROPERTIES if f"{PREFIX}url" in session.properties else LOCAL
     elif registry is not None and open_registry(session, registry).has_schema(topic):

@@ -7,7 +7,8 @@ from typing import Annotated, Final, Literal
 
 import typer
 
-from raftlog.admin.acls import (
+from raftlog.base.text.display import counted
+from raftlog.clients.admin.acls import (
     OPERATIONS,
     Acl,
     AclAdmin,
@@ -15,10 +16,9 @@ from raftlog.admin.acls import (
     resource_text,
     resources_of,
 )
-from raftlog.admin.connected import connect
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.text.display import counted
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...completion import complete_group, complete_topic

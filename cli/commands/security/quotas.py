@@ -7,11 +7,11 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.quotas import QuotaAdmin, owner_of, quota_value
-from raftlog.client.errors import InvalidArgument, Refused
-from raftlog.client.pairs import parse_pairs
-from raftlog.protocol.quotas import QuotaKey
+from raftlog.base.protocol.quotas import QuotaKey
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.quotas import QuotaAdmin, owner_of, quota_value
+from raftlog.clients.client.errors import InvalidArgument, Refused
+from raftlog.clients.client.pairs import parse_pairs
 
 from ...command import CommandSession, command
 from ...outcomes import Outcome, report

@@ -10,10 +10,10 @@ from typing import Annotated
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.tokens import Token, TokenAdmin
-from raftlog.client.time_arguments import parse_duration
-from raftlog.text.display import iso_time
+from raftlog.base.text.display import iso_time
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.tokens import Token, TokenAdmin
+from raftlog.clients.client.time_arguments import parse_duration
 
 from ...command import CommandSession, command
 from ...terminal.output import print_json, print_list, print_text
@@ -66,7 +66,7 @@ def create(
     ] = None,
 ) -> None:
     """Create a token for yourself."""
-    from raftlog.local.security.login_files import create_token
+    from raftlog.ops.local.security.login_files import create_token
 
     # As in Kafka, 0 is the longest lifetime.
     lifetime_ms = 0 if lifetime is None else parse_duration(lifetime, "--lifetime")

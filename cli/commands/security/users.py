@@ -12,8 +12,9 @@ from typing import Annotated
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.users import (
+from raftlog.base.text.jaas import user_in
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.users import (
     ENABLED,
     ITERATIONS_DEFAULT,
     MECHANISM_DEFAULT,
@@ -21,9 +22,8 @@ from raftlog.admin.users import (
     UserAdmin,
     offered_mechanisms,
 )
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.text.jaas import user_in
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...options import YesOption
@@ -86,7 +86,7 @@ def set_user(
         with connect(UserAdmin, session) as admin:
             admin.set_password(name, password=password, mechanism=mechanism, iterations=iterations)
     else:
-        from raftlog.local.security.login_files import is_own_file, set_random_password
+        from raftlog.ops.local.security.login_files import is_own_file, set_random_password
 
         set_random_password(session, out, name, mechanism=mechanism, iterations=iterations)
         outdates_own_file &= not is_own_file(session, out)

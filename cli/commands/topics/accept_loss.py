@@ -12,11 +12,11 @@ from typing import Annotated
 
 import typer
 
-from raftlog.admin.arguments import choose
-from raftlog.admin.damage_results import COMPACTED_LOSS, Loss
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.text.display import counted
+from raftlog.base.text.display import counted
+from raftlog.clients.admin.arguments import choose
+from raftlog.clients.admin.damage_results import COMPACTED_LOSS, Loss
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
 
 from ...command import CommandSession, command
 from ...completion import complete_topic
@@ -51,7 +51,7 @@ def accept_loss(
     It shows the offsets and asks first. In a compacted topic, an older value or a deleted key may
     come back.
     """
-    from raftlog.admin.losses import accept, find_loss, refuse_doubts
+    from raftlog.clients.admin.losses import accept, find_loss, refuse_doubts
 
     with Brokers(session) as brokers:
         loss = find_loss(brokers, choose(brokers, partitions))
@@ -87,7 +87,7 @@ def warn_of_archive(brokers: Brokers) -> None:
 
     A compacted log is repaired only from another replica, never from the archive.
     """
-    from raftlog.admin.queries.archive import archive_reports
+    from raftlog.clients.admin.queries.archive import archive_reports
 
     with suppress(ClientError):  # A broker that is down must not prevent --force.
         for report in filter(None, archive_reports(brokers).values()):

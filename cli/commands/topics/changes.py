@@ -11,17 +11,17 @@ from typing import Annotated, Final
 
 import typer
 
-from raftlog.admin.arguments import past_timestamp, successes
-from raftlog.admin.connected import connect
-from raftlog.admin.moves.plan_files import read_plan
-from raftlog.admin.offsets import Limit, OffsetAdmin, count_deletion, offsets_before
-from raftlog.admin.overtaking import partition_warnings
-from raftlog.admin.queries.configs import TOPIC, Resource, parse_changes, visible_configs
-from raftlog.admin.topics import TopicAdmin
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.ids import TopicPartition
-from raftlog.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.arguments import past_timestamp, successes
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.moves.plan_files import read_plan
+from raftlog.clients.admin.offsets import Limit, OffsetAdmin, count_deletion, offsets_before
+from raftlog.clients.admin.overtaking import partition_warnings
+from raftlog.clients.admin.queries.configs import TOPIC, Resource, parse_changes, visible_configs
+from raftlog.clients.admin.topics import TopicAdmin
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
 
 from ...command import CommandSession, command
 from ...config_changes import change
@@ -68,8 +68,8 @@ def alter(
 
 def _warn_of_split_keys(session: CommandSession, topics: Sequence[str]) -> None:
     # The other commands of topics start faster without these modules.
-    from raftlog.pipeline.owners import Pipeline
-    from raftlog.pipeline.reports import JobStatus, reads_by_key
+    from raftlog.pipelines.pipeline.owners import Pipeline
+    from raftlog.pipelines.pipeline.reports import JobStatus, reads_by_key
 
     configs: Mapping[str, Mapping[str, str]] = {}
     jobs: Sequence[JobStatus] = ()

@@ -10,11 +10,12 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from raftlog.admin.arguments import names_of
-from raftlog.admin.connected import connect
-from raftlog.admin.queries.partitions import find_topics, topics_of
-from raftlog.admin.retention import Limits
-from raftlog.admin.topics import (
+from raftlog.base.ids import MIRROR_SOURCE_CONFIG
+from raftlog.clients.admin.arguments import names_of
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.queries.partitions import find_topics, topics_of
+from raftlog.clients.admin.retention import Limits
+from raftlog.clients.admin.topics import (
     PartitionDescription,
     ReplicaPosition,
     TopicAdmin,
@@ -25,9 +26,8 @@ from raftlog.admin.topics import (
     limits_of_new,
     wanted_topic,
 )
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.ids import MIRROR_SOURCE_CONFIG
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...completion import complete_topic

@@ -12,11 +12,11 @@ from typing import Annotated, Any
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.elections import ElectionAdmin, LeaderlessPartition
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.ids import NO_LEADER_EPOCH, TopicPartition
-from raftlog.text.display import counted
+from raftlog.base.ids import NO_LEADER_EPOCH, TopicPartition
+from raftlog.base.text.display import counted
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.elections import ElectionAdmin, LeaderlessPartition
+from raftlog.clients.client.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...options import PartitionArguments, YesOption

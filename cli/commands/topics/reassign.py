@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from raftlog.admin.connected import connect
-from raftlog.admin.moves.plan import directories_of_items, plan_document, plan_of_items
-from raftlog.admin.moves.plan_files import read_plan, write_plan
-from raftlog.admin.moves.survey import survey_partitions
-from raftlog.admin.queries.partitions import parse_numbers
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError, InvalidArgument
-from raftlog.ids import TopicPartition
-from raftlog.text.display import counted
+from raftlog.base.ids import TopicPartition
+from raftlog.base.text.display import counted
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.moves.plan import directories_of_items, plan_document, plan_of_items
+from raftlog.clients.admin.moves.plan_files import read_plan, write_plan
+from raftlog.clients.admin.moves.survey import survey_partitions
+from raftlog.clients.admin.queries.partitions import parse_numbers
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...moves import NO_MOVES, ask_and_cancel, failures, key_of, listed, showing_progress
@@ -25,8 +25,8 @@ from ...terminal.output import print_json, print_list, print_rows, print_text
 from .command import app
 
 if TYPE_CHECKING:
-    from raftlog.admin.moves.placement import Assignment
-    from raftlog.admin.moves.results import Move, PlanStatus
+    from raftlog.clients.admin.moves.placement import Assignment
+    from raftlog.clients.admin.moves.results import Move, PlanStatus
 
 
 @command(app, "reassign")
@@ -110,7 +110,7 @@ def reassign(
     Without --to-brokers, --replication-factor and --plan, list the moves in progress.
     """
     # Not at the top, so that the other `topics` commands start faster.
-    from raftlog.admin.moving import MoveAdmin
+    from raftlog.clients.admin.moving import MoveAdmin
 
     nodes = None if to_brokers is None else parse_numbers(to_brokers)
     is_planned = nodes is not None or replication_factor is not None

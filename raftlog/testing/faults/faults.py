@@ -12,10 +12,10 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Self
 
-from raftlog.background import BackgroundTasks
-from raftlog.environment import Environment
-from raftlog.ids import NodeId
-from raftlog.server.node import Node
+from raftlog.base.background import BackgroundTasks
+from raftlog.base.environment import Environment
+from raftlog.base.ids import NodeId
+from raftlog.node.server.node import Node
 from raftlog.testing.clock import AdvancedClock
 from raftlog.testing.faults import rebalances
 from raftlog.testing.faults.interception import ClientRequests

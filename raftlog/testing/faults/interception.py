@@ -13,9 +13,9 @@ import itertools
 from collections.abc import Awaitable, Callable
 from functools import cache, partial
 
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.network.connection import RequestContext, Response, ServerConnection
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.network.connection import RequestContext, Response, ServerConnection
 from raftlog.testing.faults.partial_fetches import PartialFetches
 from raftlog.testing.faults.requests import Handle, Request, RequestFault, without_session
 from raftlog.testing.faults.tapping import tap

@@ -12,8 +12,8 @@ import socket
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeAlias
 
-from raftlog.environment import Buffer, ListeningSocket, Network
-from raftlog.ids import NodeId
+from raftlog.base.environment import Buffer, ListeningSocket, Network
+from raftlog.base.ids import NodeId
 
 # The transport's methods that a silent link replaces, and those that it keeps.
 _REPLACED: Final = ("write", "writelines", "pause_reading", "resume_reading", "close")

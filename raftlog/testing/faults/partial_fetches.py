@@ -11,10 +11,10 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Final
 
-from raftlog.ids import TopicPartition
-from raftlog.network.connection import RequestContext, Response
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.messages import decode_request, encode_request_body
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.messages import decode_request, encode_request_body
+from raftlog.node.network.connection import RequestContext, Response
 from raftlog.testing.faults.requests import Handle
 
 # The software names of librdkafka and its bindings begin like this.

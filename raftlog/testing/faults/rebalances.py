@@ -12,24 +12,24 @@ import functools
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.broker.coordinators.groups import GroupCoordinators
-from raftlog.core.coordinators.groups.classic.group import ClassicGroup, ClassicState
-from raftlog.core.coordinators.groups.classic.rebalance import Rebalance
-from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
-from raftlog.core.coordinators.groups.consumer.records import (
+from raftlog.base.errors import ApiError
+from raftlog.node.broker.coordinators.groups import GroupCoordinators
+from raftlog.node.core.coordinators.groups.classic.group import ClassicGroup, ClassicState
+from raftlog.node.core.coordinators.groups.classic.rebalance import Rebalance
+from raftlog.node.core.coordinators.groups.consumer.group import ConsumerGroup
+from raftlog.node.core.coordinators.groups.consumer.records import (
     TargetEpochKey,
     TargetEpochValue,
     TargetMemberKey,
     TargetMemberValue,
 )
-from raftlog.core.coordinators.groups.consumer.update import GroupUpdate
-from raftlog.core.coordinators.groups.shard import GroupShard
-from raftlog.core.coordinators.shard import Outcome, TurnContext
-from raftlog.core.coordinators.steps import completed
-from raftlog.errors import ApiError
+from raftlog.node.core.coordinators.groups.consumer.update import GroupUpdate
+from raftlog.node.core.coordinators.groups.shard import GroupShard
+from raftlog.node.core.coordinators.shard import Outcome, TurnContext
+from raftlog.node.core.coordinators.steps import completed
 
 if TYPE_CHECKING:
-    from raftlog.server.node import Node
+    from raftlog.node.server.node import Node
 
 POLL_MS: Final = 10
 # Stored instead of the hash of the group's topics. A new coordinator then finds that the hash has

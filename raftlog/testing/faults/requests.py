@@ -19,20 +19,20 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeAlias, TypedDict
 
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.environment import joined
-from raftlog.errors import ErrorCode
-from raftlog.network.connection import RequestContext, Response
-from raftlog.protocol.apis import API_VERSIONS, ApiKey, api_name
-from raftlog.protocol.messages import (
+from raftlog.base.environment import joined
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.apis import API_VERSIONS, ApiKey, api_name
+from raftlog.base.protocol.messages import (
     Fields,
     decode_request,
     decode_response,
     encode_request_body,
     encode_response,
 )
-from raftlog.protocol.schemas import MessageSchema, api_message
-from raftlog.server.answers import error_fields
+from raftlog.base.protocol.schemas import MessageSchema, api_message
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.network.connection import RequestContext, Response
+from raftlog.node.server.answers import error_fields
 
 MESSAGE: Final = "this error was set by a test"
 

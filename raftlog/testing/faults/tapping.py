@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-from raftlog.network.connection import (
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.frames import FRAME_LENGTH
+from raftlog.base.protocol.messages import parse_request_header
+from raftlog.node.network.connection import (
     Dispatcher,
     FastPath,
     RequestContext,
@@ -13,9 +16,6 @@ from raftlog.network.connection import (
     ServerConnection,
     Slot,
 )
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.frames import FRAME_LENGTH
-from raftlog.protocol.messages import parse_request_header
 
 OnTaken: TypeAlias = Callable[[RequestContext, memoryview], Callable[[Response], object] | None]
 """Called for a request that the fast path handles. It may return a callback for the response."""

@@ -12,7 +12,7 @@ import dataclasses
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, cast
 
-from raftlog.environment import (
+from raftlog.base.environment import (
     Environment,
     File,
     FileLock,
@@ -21,7 +21,7 @@ from raftlog.environment import (
     ListeningSocket,
     Network,
 )
-from raftlog.errors import StorageError
+from raftlog.base.errors import StorageError
 
 
 class CrashableEnvironment:

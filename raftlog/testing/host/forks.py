@@ -12,7 +12,7 @@ import stat
 from collections.abc import Container
 from typing import Final
 
-from raftlog.system import descriptors
+from raftlog.base.system import descriptors
 
 IN_PARENT: Final = (
     "the cluster runs in the process from which this one was forked: here, "

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
-from raftlog.errors import RaftlogError
-from raftlog.system.loops import new_loop
+from raftlog.base.errors import RaftlogError
+from raftlog.base.system.loops import new_loop
 from raftlog.testing.host.sockets import check_connections
 from raftlog.testing.host.threads import has_greenlets, in_thread, original
 

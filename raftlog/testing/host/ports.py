@@ -9,11 +9,16 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from raftlog.environment import ListeningSocket
-from raftlog.errors import RaftlogError
-from raftlog.network.addresses import socket_problem
-from raftlog.network.listener import ACCEPT_BACKLOG, OsNetwork
-from raftlog.system.sockets import BOUND_PORT_REFUSES, allow_restart, check_unshared, forget_unsent
+from raftlog.base.environment import ListeningSocket
+from raftlog.base.errors import RaftlogError
+from raftlog.base.system.sockets import (
+    BOUND_PORT_REFUSES,
+    allow_restart,
+    check_unshared,
+    forget_unsent,
+)
+from raftlog.node.network.addresses import socket_problem
+from raftlog.node.network.listener import ACCEPT_BACKLOG, OsNetwork
 from raftlog.testing.host.sockets import socket_type
 
 HOST: Final = "127.0.0.1"

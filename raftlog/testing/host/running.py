@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
 
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.ids import NodeId
-from raftlog.server.node import Node
+from raftlog.base.ids import NodeId
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.server.node import Node
 
 Result = TypeVar("Result")
 

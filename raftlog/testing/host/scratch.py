@@ -15,13 +15,13 @@ import tempfile
 from collections.abc import Callable
 from typing import Final
 
-from raftlog.environment import Buffer
-from raftlog.storage.disk.file_systems import OsFileSystem
-from raftlog.storage.disk.files import OsFile, OsFiles
-from raftlog.storage.side_files.checkpoints import write_temporary
-from raftlog.system.descriptors import memory_directory
-from raftlog.system.files import native_path
-from raftlog.system.locks import try_lock_directory
+from raftlog.base.environment import Buffer
+from raftlog.base.system.descriptors import memory_directory
+from raftlog.base.system.files import native_path
+from raftlog.base.system.locks import try_lock_directory
+from raftlog.node.storage.disk.file_systems import OsFileSystem
+from raftlog.node.storage.disk.files import OsFile, OsFiles
+from raftlog.node.storage.side_files.checkpoints import write_temporary
 
 PREFIX: Final = "raftlog-test-"
 MEMORY_BYTES_MIN: Final = 1024**3  # Containers often have only 64 MB for files in memory.

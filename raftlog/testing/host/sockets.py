@@ -10,7 +10,7 @@ import socket
 import warnings
 from typing import Any, Final
 
-from raftlog.errors import RaftlogError
+from raftlog.base.errors import RaftlogError
 from raftlog.testing.host.threads import original
 
 GUARD: Final = "pytest_socket"

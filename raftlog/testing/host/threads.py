@@ -17,7 +17,7 @@ from concurrent.futures import CancelledError
 from importlib import import_module
 from typing import Any, Final, TypeVar
 
-from raftlog.system import clocks
+from raftlog.base.system import clocks
 
 Result = TypeVar("Result")
 

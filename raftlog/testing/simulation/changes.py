@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from raftlog.environment import joined
-from raftlog.errors import ErrorCode
-from raftlog.network.connection import RequestContext, Response, ServerConnection
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.messages import Fields, decode_request, decode_response
+from raftlog.base.environment import joined
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.messages import Fields, decode_request, decode_response
+from raftlog.node.network.connection import RequestContext, Response, ServerConnection
 from raftlog.testing.faults.tapping import tap
 
 CHANGES: Final = frozenset(

@@ -8,12 +8,12 @@ import random
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from raftlog.config.kafka_defaults import KAFKA_BEHAVIOUR
-from raftlog.config.loading import load
-from raftlog.config.node import RACK_AWARE_SELECTOR, Settings
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.environment import Environment
-from raftlog.server.node import Node
+from raftlog.base.config.kafka_defaults import KAFKA_BEHAVIOUR
+from raftlog.base.config.loading import load
+from raftlog.base.config.node import RACK_AWARE_SELECTOR, Settings
+from raftlog.base.environment import Environment
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.server.node import Node
 from raftlog.testing.host.crashable_node import CrashableEnvironment
 from raftlog.testing.host.ports import role_settings
 from raftlog.testing.simulation.memory_files import MemoryFiles

@@ -23,7 +23,7 @@ try:
     from aiokafka.producer.message_accumulator import BatchBuilder
     from aiokafka.structs import BrokerMetadata
 except ModuleNotFoundError as error:
-    from raftlog.extras import missing_text
+    from raftlog.base.extras import missing_text
 
     raise ModuleNotFoundError(
         missing_text("a simulation", error.name or "", extra="simulate"), name=error.name

@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from typing import Final
 
-from raftlog.environment import (
+from raftlog.base.environment import (
     Buffer,
     DiskObserver,
     DiskWait,
@@ -28,8 +28,8 @@ from raftlog.environment import (
     Space,
     SystemClock,
 )
-from raftlog.errors import StorageError, WrongDirectory
-from raftlog.storage.disk.disk_waits import DiskWaits
+from raftlog.base.errors import StorageError, WrongDirectory
+from raftlog.node.storage.disk.disk_waits import DiskWaits
 
 SECTOR_BYTES: Final = 512
 SPACE_BYTES: Final = 1 << 30  # The size that it reports. It is not enforced.

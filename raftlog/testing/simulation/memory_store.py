@@ -10,8 +10,8 @@ from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from typing import Final, TypeVar
 
-from raftlog.environment import Buffer, StoredObject
-from raftlog.errors import ObjectMissing, StoreError
+from raftlog.base.environment import Buffer, StoredObject
+from raftlog.base.errors import ObjectMissing, StoreError
 
 _Result = TypeVar("_Result")
 

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import Any, Final, NoReturn
 from unittest import mock
 
-from raftlog.environment import ListeningSocket
+from raftlog.base.environment import ListeningSocket
 from raftlog.testing.simulation.simulated_network import SimulatedNetwork
 from raftlog.testing.simulation.virtual_time import OWNER, VirtualTimeLoop
 

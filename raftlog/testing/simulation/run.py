@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from raftlog.base.text import exact_json
 from raftlog.testing.simulation.virtual_time import OWNER
-from raftlog.text import exact_json
 
 # The one-way latency of a database call. A share of them is slow, so that faults can overlap them.
 FAST_S_MAX: Final = 0.02

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final, cast
 
-from raftlog.environment import Buffer
+from raftlog.base.environment import Buffer
 
 FIRST_PORT: Final = 30000
 RETRANSMISSION_MS: Final = 200

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from raftlog.environment import Clock
+from raftlog.base.environment import Clock
 
 Result = TypeVar("Result")
 

@@ -11,15 +11,15 @@ from collections.abc import Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from raftlog.client.async_brokers import TOPIC_RESOURCE, AsyncBrokers
-from raftlog.client.lookups import EARLIEST, LATEST
-from raftlog.core.coordinators.groups.offsets import TopicOffset
-from raftlog.errors import RaftlogError
-from raftlog.ids import REMOTE_METADATA_TOPIC, NodeId, Offset, TopicName, TopicPartition
-from raftlog.network.peer_login import Login
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import iterate_headers
-from raftlog.protocol.messages import Fields
+from raftlog.base.errors import RaftlogError
+from raftlog.base.ids import REMOTE_METADATA_TOPIC, NodeId, Offset, TopicName, TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import iterate_headers
+from raftlog.base.protocol.messages import Fields
+from raftlog.clients.client.async_brokers import TOPIC_RESOURCE, AsyncBrokers
+from raftlog.clients.client.lookups import EARLIEST, LATEST
+from raftlog.node.core.coordinators.groups.offsets import TopicOffset
+from raftlog.node.network.peer_login import Login
 
 CLIENT_ID: Final = "raftlog-snapshot"
 TIMEOUT_MS: Final = 30_000  # For each request.

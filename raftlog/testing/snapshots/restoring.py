@@ -18,25 +18,25 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from raftlog.config.topic import KEYS, TopicConfig
-from raftlog.core.controller.topics import decide_create_topics
-from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
-from raftlog.core.decision import Decision
-from raftlog.core.metadata import records as r
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import (
+from raftlog.base.config.topic import KEYS, TopicConfig
+from raftlog.base.errors import (
     CoordinatorLoadInProgress,
     CoordinatorNotAvailable,
     NotCoordinator,
     error_for,
 )
-from raftlog.ids import NO_LEADER_EPOCH, NO_NODE, ProducerId, TopicPartition
-from raftlog.protocol.batches import HEADER_BYTES, build_batch, iterate_batches
-from raftlog.protocol.compression import Compression
-from raftlog.protocol.messages import Fields
-from raftlog.server.node import Node
-from raftlog.slices import at_once
-from raftlog.storage.disk import locked_files
+from raftlog.base.ids import NO_LEADER_EPOCH, NO_NODE, ProducerId, TopicPartition
+from raftlog.base.protocol.batches import HEADER_BYTES, build_batch, iterate_batches
+from raftlog.base.protocol.compression import Compression
+from raftlog.base.protocol.messages import Fields
+from raftlog.base.slices import at_once
+from raftlog.node.core.controller.topics import decide_create_topics
+from raftlog.node.core.coordinators.groups.offsets import CommitRequest, TopicOffset
+from raftlog.node.core.decision import Decision
+from raftlog.node.core.metadata import records as r
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.server.node import Node
+from raftlog.node.storage.disk import locked_files
 from raftlog.testing.resetting import change_metadata
 from raftlog.testing.snapshots.copying import ClusterCopy, PartitionCopy
 

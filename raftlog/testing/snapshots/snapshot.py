@@ -25,12 +25,12 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import Any, Final, Self
 
-from raftlog.client.login import ClientLogin
-from raftlog.core.controller.topics import check_topic_name
-from raftlog.core.coordinators.groups.offsets import TopicOffset
-from raftlog.errors import ApiError, RaftlogError
-from raftlog.network.peer_login import PeerLogin
-from raftlog.protocol.batches import verify
+from raftlog.base.errors import ApiError, RaftlogError
+from raftlog.base.protocol.batches import verify
+from raftlog.clients.client.login import ClientLogin
+from raftlog.node.core.controller.topics import check_topic_name
+from raftlog.node.core.coordinators.groups.offsets import TopicOffset
+from raftlog.node.network.peer_login import PeerLogin
 from raftlog.testing.host.running import RunningCluster
 from raftlog.testing.snapshots.copying import ClusterCopy, PartitionCopy, TopicCopy, copy_cluster
 

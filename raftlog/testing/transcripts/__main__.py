@@ -6,9 +6,9 @@ import argparse
 import sys
 from pathlib import Path
 
-from raftlog.errors import RaftlogError
+from raftlog.base.errors import RaftlogError
+from raftlog.base.text.properties import read_properties
 from raftlog.testing.transcripts.transcript import Transcript
-from raftlog.text.properties import read_properties
 
 
 def main() -> None:

@@ -10,11 +10,11 @@ import uuid
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from raftlog.errors import ErrorCode
-from raftlog.ids import NO_UUID
-from raftlog.protocol.batches import iterate_headers
-from raftlog.protocol.consumer_protocol import read_assignment
-from raftlog.protocol.messages import Fields
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import NO_UUID
+from raftlog.base.protocol.batches import iterate_headers
+from raftlog.base.protocol.consumer_protocol import read_assignment
+from raftlog.base.protocol.messages import Fields
 
 SUBJECTS_SHOWN_MAX: Final = 8
 

@@ -10,9 +10,9 @@ import uuid
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from raftlog.protocol.batches import CRC_START, NO_PRODUCER_ID, iterate_batches
-from raftlog.protocol.checksum import crc32c
-from raftlog.protocol.messages import Fields
+from raftlog.base.protocol.batches import CRC_START, NO_PRODUCER_ID, iterate_batches
+from raftlog.base.protocol.checksum import crc32c
+from raftlog.base.protocol.messages import Fields
 
 _PRODUCER: Final = struct.Struct(">qh")  # Id and epoch.
 _PRODUCER_POSITION: Final = 43  # In a batch.

@@ -10,9 +10,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from raftlog.environment import Buffer, Records, joined
-from raftlog.protocol.apis import API_VERSIONS, ApiKey
-from raftlog.protocol.messages import (
+from raftlog.base.environment import Buffer, Records, joined
+from raftlog.base.protocol.apis import API_VERSIONS, ApiKey
+from raftlog.base.protocol.messages import (
     Fields,
     decode_request,
     decode_response,

@@ -20,13 +20,13 @@ import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from raftlog.background import cancel_and_wait
-from raftlog.errors import ErrorCode, UnsupportedVersion
-from raftlog.network.peer_login import Login
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.apis import ApiKey, api_name
-from raftlog.protocol.batches import decode_records
-from raftlog.protocol.messages import Fields, decode_request, encode_request_body
+from raftlog.base.background import cancel_and_wait
+from raftlog.base.errors import ErrorCode, UnsupportedVersion
+from raftlog.base.protocol.apis import ApiKey, api_name
+from raftlog.base.protocol.batches import decode_records
+from raftlog.base.protocol.messages import Fields, decode_request, encode_request_body
+from raftlog.node.network.peer_login import Login
+from raftlog.node.network.peers import PeerUnreachable
 from raftlog.testing.transcripts.facts import PASSING, Fact, facts_of, text_of
 from raftlog.testing.transcripts.ids import ReplayedIds
 from raftlog.testing.transcripts.recording import Exchange

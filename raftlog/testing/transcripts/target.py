@@ -8,14 +8,14 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from raftlog.client.async_brokers import AsyncBrokers
-from raftlog.client.lookups import GROUP, TRANSACTION, leaders_in
-from raftlog.errors import UnsupportedVersion
-from raftlog.grouping import grouped
-from raftlog.ids import NO_NODE, NodeId, TopicPartition
-from raftlog.network.peer_login import Login
-from raftlog.protocol.apis import ApiKey, api_name
-from raftlog.protocol.messages import Fields
+from raftlog.base.errors import UnsupportedVersion
+from raftlog.base.grouping import grouped
+from raftlog.base.ids import NO_NODE, NodeId, TopicPartition
+from raftlog.base.protocol.apis import ApiKey, api_name
+from raftlog.base.protocol.messages import Fields
+from raftlog.clients.client.async_brokers import AsyncBrokers
+from raftlog.clients.client.lookups import GROUP, TRANSACTION, leaders_in
+from raftlog.node.network.peer_login import Login
 
 # For a response, such as that of a JoinGroup that waits for other members.
 ANSWER_MS_MAX: Final = 60_000

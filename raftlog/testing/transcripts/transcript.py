@@ -30,15 +30,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Self
 
-from raftlog.client.login import ClientLogin
-from raftlog.errors import RaftlogError
-from raftlog.ids import NO_UUID
-from raftlog.protocol.apis import ApiKey, api_name
-from raftlog.protocol.frames import MalformedFrame
+from raftlog.base.errors import RaftlogError
+from raftlog.base.ids import NO_UUID
+from raftlog.base.protocol.apis import ApiKey, api_name
+from raftlog.base.protocol.frames import MalformedFrame
+from raftlog.base.text.decoding import lines_of
+from raftlog.clients.client.login import ClientLogin
 from raftlog.testing.transcripts.facts import facts_of, text_of
 from raftlog.testing.transcripts.recording import Exchange
 from raftlog.testing.transcripts.replay import Difference, replay
-from raftlog.text.decoding import lines_of
 
 END_EXCHANGES: Final = 300
 END_LINES: Final = 50

@@ -19,8 +19,8 @@ from clusters.pooler import Pooler
 from clusters.postgres_server import PostgresServer, installations
 
 import raftlog
-from raftlog.local.processes import raftlog_command, start_process
-from raftlog.system.processes import Process
+from raftlog.base.system.processes import Process
+from raftlog.clients.children.processes import raftlog_command, start_process
 from tests.waiting import WAIT_S, GaveUp, eventually
 
 from ..costs import jobs_of
@@ -59,7 +59,8 @@ upsert = true
 """
 WRITES_MIN: Final = 50  # Before and after the change of an event.
 # From a migration until the table has been read again, a copy does differ. The capture says why.
-# The last line has the ends of its messages about repairs, from raftlog/jobs/capture/verdicts.py.
+# The last line has the ends of its messages about repairs, from
+# raftlog/pipelines/jobs/capture/verdicts.py.
 DIFFERS: Final = Cause(
     "jobs",
     r"differs from its source$|can't write |open bad records? for "

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.jobs.http.senders.servers import is_healthy, post
-from tests.jobs.http.senders.traffic import TOPIC_CONFIG, Traffic
+from tests.pipelines.jobs.http.senders.servers import is_healthy, post
+from tests.pipelines.jobs.http.senders.traffic import TOPIC_CONFIG, Traffic
 from tests.waiting import eventually
 
 from .world import ROLE, LiveWorld

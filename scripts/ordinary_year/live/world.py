@@ -11,7 +11,7 @@ from random import Random
 from typing import Final
 
 import raftlog
-from raftlog.local.processes import raftlog_command
+from raftlog.clients.children.processes import raftlog_command
 from tests.waiting import WAIT_S, GaveUp, eventually
 
 from ..costs import jobs_of

@@ -13,9 +13,14 @@ from typing import Final
 
 from clusters.local_cluster import HOST, Node
 
-from raftlog.client.files import replace_file
-from raftlog.local.files.node_files import AUTHORITY_FILE, DATA_DIRECTORY, FOLDER, edit_properties
-from raftlog.version import RELEASE
+from raftlog.base.version import RELEASE
+from raftlog.clients.client.files import replace_file
+from raftlog.ops.local.files.node_files import (
+    AUTHORITY_FILE,
+    DATA_DIRECTORY,
+    FOLDER,
+    edit_properties,
+)
 from tests.waiting import WAIT_S
 
 from ..event import Event

@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 from clusters.local_cluster import Node
 
 from raftlog import ClientError
-from raftlog.system.processes import terminate
+from raftlog.base.system.processes import terminate
 from tests.waiting import WAIT_S, eventually
 
 from ..health import Cause

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from raftlog.system.processes import terminate
+from raftlog.base.system.processes import terminate
 from tests.waiting import WAIT_S
 
 from .. import power

@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 from clusters.local_cluster import HOST
 from confluent_kafka import Consumer
 
-from raftlog.local.processes import kill_processes, raftlog_command, start_process
+from raftlog.clients.children.processes import kill_processes, raftlog_command, start_process
 from tests.kafka_node import running_old_kafka
 from tests.waiting import WAIT_S, eventually
 

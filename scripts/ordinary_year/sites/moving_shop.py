@@ -15,7 +15,7 @@ from typing import Final
 from shop.events import INVALID_ORDERS, ORDERS
 
 import raftlog
-from tests.tables.lakes import Lake
+from tests.pipelines.tables.lakes import Lake
 from tests.waiting import WAIT_S, GaveUp, eventually
 
 from ..answers import Json

@@ -15,7 +15,7 @@ import psutil
 from clusters.local_cluster import HOST
 
 import raftlog
-from raftlog.local.processes import raftlog_command, start_process
+from raftlog.clients.children.processes import raftlog_command, start_process
 from tests.waiting import WAIT_S, GaveUp, eventually
 
 from ..costs import amounts_of

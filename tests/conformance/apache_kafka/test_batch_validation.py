@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin
-from raftlog.errors import ErrorCode
+from raftlog.base.errors import ErrorCode
 from raftlog.testing import Cluster
 from tests import odd_batches
 from tests.kafka_node import running_kafka

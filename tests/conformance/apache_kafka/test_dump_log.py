@@ -23,10 +23,14 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftlog.config.loading import load
-from raftlog.config.topic import TopicConfig
-from raftlog.core.coordinators.groups.codec import encode_key, encode_value
-from raftlog.core.coordinators.groups.consumer.records import (
+from raftlog.base.config.loading import load
+from raftlog.base.config.topic import TopicConfig
+from raftlog.base.environment import SystemClock
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Compression, Record, encode_batch, parse_header
+from raftlog.base.protocol.control_records import encode_end_marker
+from raftlog.node.core.coordinators.groups.codec import encode_key, encode_value
+from raftlog.node.core.coordinators.groups.consumer.records import (
     ClassicMetadata,
     ClassicProtocol,
     ConsumerGroupKey,
@@ -43,19 +47,15 @@ from raftlog.core.coordinators.groups.consumer.records import (
     TargetMemberKey,
     TargetMemberValue,
 )
-from raftlog.core.coordinators.groups.records import CoordinatorRecord, OffsetKey, OffsetValue
-from raftlog.core.coordinators.transactions.records import TransactionRecord
-from raftlog.core.coordinators.transactions.records import encode as encode_transaction
-from raftlog.core.coordinators.transactions.transaction import State, Transaction
-from raftlog.environment import SystemClock
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import Compression, Record, encode_batch, parse_header
-from raftlog.protocol.control_records import encode_end_marker
-from raftlog.storage.compaction.compaction_round import CompactionRound, assess
-from raftlog.storage.disk.files import OsFiles
-from raftlog.storage.disk.handles import OpenFiles, PartitionDirectory
-from raftlog.storage.log.appending import AppendOrigin
-from raftlog.storage.log.log import Log
+from raftlog.node.core.coordinators.groups.records import CoordinatorRecord, OffsetKey, OffsetValue
+from raftlog.node.core.coordinators.transactions.records import TransactionRecord
+from raftlog.node.core.coordinators.transactions.records import encode as encode_transaction
+from raftlog.node.core.coordinators.transactions.transaction import State, Transaction
+from raftlog.node.storage.compaction.compaction_round import CompactionRound, assess
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.node.storage.disk.handles import OpenFiles, PartitionDirectory
+from raftlog.node.storage.log.appending import AppendOrigin
+from raftlog.node.storage.log.log import Log
 from tests.kafka_node import JAVA
 
 T0 = 1_700_000_000_000

@@ -17,16 +17,16 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.core.metadata.records import FeatureLevelRecord, TopicRecord, encode
-from raftlog.environment import SystemClock
-from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
-from raftlog.quorum.engine.raft_state import Timing
-from raftlog.quorum.messages import Sizes
-from raftlog.quorum.states import CommittedBatch, Leadership
-from raftlog.quorum.voter import Voter
-from raftlog.quorum.voter_set import Address, Member, VoterSet
-from raftlog.slices import at_once
-from raftlog.storage.disk.files import OsFiles
+from raftlog.base.environment import SystemClock
+from raftlog.base.slices import at_once
+from raftlog.node.core.metadata.records import FeatureLevelRecord, TopicRecord, encode
+from raftlog.node.quorum.disk.snapshots import write_bootstrap_checkpoint
+from raftlog.node.quorum.engine.raft_state import Timing
+from raftlog.node.quorum.messages import Sizes
+from raftlog.node.quorum.states import CommittedBatch, Leadership
+from raftlog.node.quorum.voter import Voter
+from raftlog.node.quorum.voter_set import Address, Member, VoterSet
+from raftlog.node.storage.disk.files import OsFiles
 from tests.kafka_node import JAVA
 
 TOPICS = 30

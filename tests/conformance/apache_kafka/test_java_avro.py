@@ -14,7 +14,7 @@ import pytest
 from matrix.outcome import Skipped
 from matrix.programs import JVM, SOURCES, built_with_maven
 
-from raftlog.records.formats.avro import Avro
+from raftlog.clients.records.formats.avro import Avro
 from tests.generated_schemas import AvroSchema
 
 JARS: Final = {"org.apache.avro:avro": "1.12.0"}

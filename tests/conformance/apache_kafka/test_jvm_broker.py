@@ -18,8 +18,8 @@ import confluent_kafka
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from raftlog.core.coordinators.keys import partition_of
-from raftlog.local.ports import free_ports
+from raftlog.node.core.coordinators.keys import partition_of
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 
 JVM_NODE = 9

@@ -21,9 +21,9 @@ from typing import Any
 import confluent_kafka
 import pytest
 
-from raftlog.ids import new_kafka_id
-from raftlog.local.files.node_files import prepare_data_directory
-from raftlog.local.ports import free_ports
+from raftlog.base.ids import new_kafka_id
+from raftlog.ops.local.files.node_files import prepare_data_directory
+from raftlog.ops.local.ports import free_ports
 from tests.waiting import eventually
 
 RAFTLOG = (sys.executable, "-P", "-m", "raftlog_cli")

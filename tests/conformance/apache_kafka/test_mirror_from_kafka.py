@@ -23,13 +23,13 @@ from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from moving_shop import GROUP, INVOICES, ORDERS, PARTITIONS, Shop
 
 from raftlog import Admin, ClientError
-from raftlog.datadir import plugin_settings
-from raftlog.ids import new_kafka_id
-from raftlog.local.files.node_files import prepare_data_directory, write_properties
-from raftlog.local.ports import free_ports
-from raftlog.protocol.batches import CONTROL, DELETE_HORIZON, BatchHeader, iterate_headers
+from raftlog.base.ids import new_kafka_id
+from raftlog.base.protocol.batches import CONTROL, DELETE_HORIZON, BatchHeader, iterate_headers
+from raftlog.ops.datadir import plugin_settings
+from raftlog.ops.local.files.node_files import prepare_data_directory, write_properties
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import run_here
-from tests.jobs.mirror.mirror_helpers import (
+from tests.pipelines.jobs.mirror.mirror_helpers import (
     Pair,
     create,
     delete_records,

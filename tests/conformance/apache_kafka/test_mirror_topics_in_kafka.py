@@ -17,11 +17,11 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from raftlog_cli.main import run
 
-from raftlog.network.listener import OsNetwork
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.apis import ApiKey
-from tests.datadir.test_migration import prepare, running
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.network.listener import OsNetwork
+from raftlog.node.network.peers import PeerConnection
 from tests.kafka_node import JAVA
+from tests.ops.datadir.test_migration import prepare, running
 from tests.simulation.cluster.mirror_runs import MIRROR_ID, batch_of, empty, produce_fields
 from tests.simulation.cluster.records import Seen
 from tests.waiting import eventually

@@ -18,8 +18,8 @@ from confluent_kafka import Consumer, Producer
 from raftlog import Admin
 from raftlog.testing import Cluster
 from tests.in_process import outcome_of, run_here
-from tests.jobs.mirror.mirror_helpers import Pair, create, read, send
 from tests.kafka_node import running_old_kafka
+from tests.pipelines.jobs.mirror.mirror_helpers import Pair, create, read, send
 from tests.waiting import PATIENT, WAIT_S, eventually
 
 pytestmark = pytest.mark.long

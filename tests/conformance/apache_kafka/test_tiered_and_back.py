@@ -23,27 +23,27 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from raftlog_cli.main import run
 
 from raftlog import Admin
-from raftlog.client.errors import ClientError
-from raftlog.client.login import ClientLogin
-from raftlog.client.wire import WireClient
-from raftlog.config.loading import load
-from raftlog.core.archive import records
-from raftlog.core.archive.merging import is_merged
-from raftlog.core.archive.objects import INDEXES, MANIFEST, Indexes, Manifest, key_of
-from raftlog.core.log.epochs import EpochCache
-from raftlog.core.log.producers import ProducerStates
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.datadir import plugin_settings
-from raftlog.ids import REMOTE_METADATA_TOPIC
-from raftlog.local.files.node_files import (
+from raftlog.base.config.loading import load
+from raftlog.base.ids import REMOTE_METADATA_TOPIC
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.slices import at_once
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.client.wire import WireClient
+from raftlog.node.core.archive import records
+from raftlog.node.core.archive.merging import is_merged
+from raftlog.node.core.archive.objects import INDEXES, MANIFEST, Indexes, Manifest, key_of
+from raftlog.node.core.log.epochs import EpochCache
+from raftlog.node.core.log.producers import ProducerStates
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.ops.datadir import plugin_settings
+from raftlog.ops.local.files.node_files import (
     edit_properties,
     prepare_data_directory,
     read_properties,
     write_properties,
 )
-from raftlog.local.ports import free_ports
-from raftlog.protocol.apis import ApiKey
-from raftlog.slices import at_once
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT, WAIT_S, eventually
 

@@ -17,16 +17,16 @@ import pytest
 from starlette.testclient import TestClient
 
 from raftlog import Admin, ClientError, Reject, work
-from raftlog.client.session import Session
-from raftlog.console.server import make_app
+from raftlog.clients.client.session import Session
+from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
-from tests.jobs.http.senders.traffic import check_http_input
-from tests.jobs.mirror.mirror_helpers import Pair
 from tests.kafka_node import JAVA, running_kafka
+from tests.pipelines.jobs.http.senders.traffic import check_http_input
+from tests.pipelines.jobs.mirror.mirror_helpers import Pair
+from tests.pipelines.workers.deployments import check_deployments
+from tests.pipelines.workers.later import check_jobs_for_later
+from tests.pipelines.workers.workers import working
 from tests.waiting import eventually
-from tests.workers.deployments import check_deployments
-from tests.workers.later import check_jobs_for_later
-from tests.workers.workers import working
 
 
 @pytest.fixture(scope="module")

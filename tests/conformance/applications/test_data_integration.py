@@ -32,7 +32,7 @@ from matrix.programs import JVM
 from matrix.reference import Reference, spread_records
 
 from raftlog import Admin
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.seeds import SEED
 
 pytestmark = pytest.mark.failover

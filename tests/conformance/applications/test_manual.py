@@ -26,7 +26,7 @@ from raftlog_cli.commands.docs import read_page
 from raftlog_cli.main import run
 
 import raftlog
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.internal_topics import FEW_PARTITIONS_VARIABLES
 from tests.manual_pages import ROOT, blocks, steps

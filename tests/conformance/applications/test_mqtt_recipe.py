@@ -14,7 +14,7 @@ from paho.mqtt import publish
 from raftlog_cli.commands.docs import read_page
 
 import raftlog
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.manual_pages import blocks
 from tests.waiting import PATIENT, WAIT_S, eventually

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.compile import missing_tools
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.manual_pages import split_readme
 
 ROOT = Path(__file__).parents[3]
@@ -89,8 +89,8 @@ def shell(
 def code_of_nodes(tree: Path) -> str:
     """Return which code a node of the installation would run. Its compiled modules must load."""
     program = (
-        "from raftlog import compiled; compiled.use(); "
-        "import raftlog.protocol.record_scan; print(compiled.running_code())"
+        "from raftlog.base import compiled; compiled.use(); "
+        "import raftlog.base.protocol.record_scan; print(compiled.running_code())"
     )
     return shell(shlex.join(["python", "-P", "-c", program]), tree).stdout.strip()
 
@@ -188,6 +188,7 @@ def test_the_small_installation_runs_the_example_and_says_what_it_lacks(tree: Pa
     assert not (tree / "raftlog-data").exists()
     shell(refused.stderr.partition("install it with: ")[2], tree)
     shell(
-        """python -c 'import raftlog.extras; raftlog.extras.require("it", extra="registry")' """,
+        """python -c 'from raftlog.base import extras; """
+        """extras.require("it", extra="registry")' """,
         tree,
     )

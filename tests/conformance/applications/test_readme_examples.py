@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from clusters.postgres_server import PostgresServer, installations
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import outcome_of, run_here
 from tests.manual_pages import split_readme, typed_lines
 from tests.waiting import WAIT_S, eventually

@@ -18,9 +18,9 @@ from clusters.local_cluster import HOST, LocalCluster, running_cluster, wait_unt
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
 import raftlog
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.conformance.applications.test_data_integration import SETTINGS, WAIT_S, killed, running
-from tests.jobs.http.senders.servers import HttpServer
+from tests.pipelines.jobs.http.senders.servers import HttpServer
 
 pytestmark = pytest.mark.failover
 

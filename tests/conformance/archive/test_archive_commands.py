@@ -23,16 +23,16 @@ from confluent_kafka.admin import (
 from starlette.testclient import TestClient
 
 from raftlog import Admin
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.console.server import make_app
-from raftlog.core.archive.restore_points import RESTORE_POINTS
-from raftlog.errors import StoreFull
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command
-from raftlog.local.up.archive_watch import ArchiveWatch
-from raftlog.storage.stores.directory import DirectoryStore
+from raftlog.base.errors import StoreFull
+from raftlog.clients.children.processes import raftlog_command
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.node.core.archive.restore_points import RESTORE_POINTS
+from raftlog.node.storage.stores.directory import DirectoryStore
+from raftlog.ops.console.server import make_app
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.up.archive_watch import ArchiveWatch
 from raftlog.testing import Cluster
 from tests.conformance.archive.test_tools import COUNT, ORDERS, TIERED, write
 from tests.in_process import run_here
@@ -279,7 +279,9 @@ def test_a_full_store_gives_up_what_the_newest_restore_point_needs_only_if_it_mu
         ):
             command(cluster, "topics delete-records purged --all --yes")
             eventually(lambda: "is full" in str(admin.diagnose().findings), "a full store")
-            with mock.patch("raftlog.admin.archive.ROOM_WAIT_S", WAIT_S if is_enough else 0):
+            with mock.patch(
+                "raftlog.clients.admin.archive.ROOM_WAIT_S", WAIT_S if is_enough else 0
+            ):
                 lines = admin.free_archive()
     assert was_kept[0] is is_enough
     assert "records of old-0" in str(lines)

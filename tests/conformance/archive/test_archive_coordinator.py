@@ -16,12 +16,17 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog import Admin
-from raftlog.broker.archive.claim import Refused
-from raftlog.broker.archive.manager import ArchiveManager
-from raftlog.broker.archive.progress import REPORTING
-from raftlog.broker.archive.renewals import CLAIMING
-from raftlog.storage.archive.archived_cluster import read_deleted, read_owner, read_state, take_over
-from raftlog.storage.stores.directory import DirectoryStore
+from raftlog.node.broker.archive.claim import Refused
+from raftlog.node.broker.archive.manager import ArchiveManager
+from raftlog.node.broker.archive.progress import REPORTING
+from raftlog.node.broker.archive.renewals import CLAIMING
+from raftlog.node.storage.archive.archived_cluster import (
+    read_deleted,
+    read_owner,
+    read_state,
+    take_over,
+)
+from raftlog.node.storage.stores.directory import DirectoryStore
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT, WAIT_S, eventually
 

@@ -22,28 +22,28 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from msgspec.structs import replace
 
 from raftlog import Admin
-from raftlog.client.errors import ClientError
-from raftlog.client.progress import Progress
-from raftlog.core.archive import owners, state
-from raftlog.core.archive.catalog import SNAPSHOT_FILE, Catalog
-from raftlog.core.archive.envelope import pack, unpack
-from raftlog.core.archive.restore_points import RESTORE_POINTS
-from raftlog.core.metadata import records as r
-from raftlog.errors import ConfigError, StoreError
-from raftlog.ids import REMOTE_METADATA_TOPIC
-from raftlog.local.files.node_files import read_properties
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command, start_process, stop_processes
-from raftlog.protocol.batches import iterate_headers
-from raftlog.quorum.disk.snapshots import read_bootstrap_checkpoint
-from raftlog.restore.expiry import ExpiredTopic
-from raftlog.restore.groups import MovedGroup
-from raftlog.restore.procedure import RestoreOptions, restore_cluster
-from raftlog.restore.report import LeftOutRecords, RestorableTopic
-from raftlog.restore.transactions import TornTransactions
-from raftlog.slices import at_once
-from raftlog.storage.disk.files import OsFiles
-from raftlog.system import files
+from raftlog.base.errors import ConfigError, StoreError
+from raftlog.base.ids import REMOTE_METADATA_TOPIC
+from raftlog.base.protocol.batches import iterate_headers
+from raftlog.base.slices import at_once
+from raftlog.base.system import files
+from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.progress import Progress
+from raftlog.node.core.archive import owners, state
+from raftlog.node.core.archive.catalog import SNAPSHOT_FILE, Catalog
+from raftlog.node.core.archive.envelope import pack, unpack
+from raftlog.node.core.archive.restore_points import RESTORE_POINTS
+from raftlog.node.core.metadata import records as r
+from raftlog.node.quorum.disk.snapshots import read_bootstrap_checkpoint
+from raftlog.node.storage.disk.files import OsFiles
+from raftlog.ops.local.files.node_files import read_properties
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.restore.expiry import ExpiredTopic
+from raftlog.ops.restore.groups import MovedGroup
+from raftlog.ops.restore.procedure import RestoreOptions, restore_cluster
+from raftlog.ops.restore.report import LeftOutRecords, RestorableTopic
+from raftlog.ops.restore.transactions import TornTransactions
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.json_fields import check_fields
@@ -392,7 +392,7 @@ def test_the_report_has_the_fields_that_were_released(archive: Path) -> None:
         name: [kind(**{field.name: () for field in dataclasses.fields(kind)})]
         for name, kind in kinds.items()
     }
-    with mock.patch("raftlog.restore.procedure.restore_cluster") as restoring:
+    with mock.patch("raftlog.ops.restore.procedure.restore_cluster") as restoring:
         restoring.return_value = dataclasses.replace(
             result, findings=dataclasses.replace(result.findings, **rows)
         )
@@ -481,7 +481,8 @@ def test_a_late_restore_deletes_no_records_unless_it_is_told_to(
     new = tmp_path / "new"
     assert not restore(archive, "--dry-run")["expired_topics"]
     with mock.patch(
-        "raftlog.environment.SystemClock.wall_ms", return_value=int(time.time() + 8 * 86400) * 1000
+        "raftlog.base.environment.SystemClock.wall_ms",
+        return_value=int(time.time() + 8 * 86400) * 1000,
     ):
         error = restore(archive, "--dir", new, status=1)
         assert f"orders ({COUNT - 7} of {COUNT - 7} offsets)" in error
@@ -514,7 +515,7 @@ def test_a_late_restore_deletes_no_records_unless_it_is_told_to(
 
 def test_an_archive_that_cannot_be_written_needs_a_rehearsal(archive: Path, tmp_path: Path) -> None:
     with mock.patch(
-        "raftlog.storage.stores.drafts.Draft.write",
+        "raftlog.node.storage.stores.drafts.Draft.write",
         side_effect=PermissionError(13, "Permission denied"),
     ):
         error = restore(archive, "--dir", tmp_path / "new", "--nodes", 1, status=1)
@@ -532,7 +533,7 @@ def test_without_cryptography_a_closed_cluster_needs_insecure(archive: Path) -> 
         },
     )
     with mock.patch(
-        "raftlog.local.security.authority.Authority.create",
+        "raftlog.ops.local.security.authority.Authority.create",
         side_effect=ConfigError("needs the package cryptography"),
     ):
         error = restore(archive, "--dry-run", status=1)
@@ -559,7 +560,7 @@ def test_a_disk_that_ignores_case_is_refused_for_names_that_differ_only_in_it(
     before = content_of(archive)
     new = tmp_path / "new"
     assert "Prices and prices need disks" in str(restore(archive, "--dry-run")["notices"])
-    with mock.patch("raftlog.restore.procedure.ignores_case", return_value=True):
+    with mock.patch("raftlog.ops.restore.procedure.ignores_case", return_value=True):
         error = restore(archive, "--dir", new, "--nodes", 1, status=1)
         assert "Prices and prices" in error
         assert "--topic" in error
@@ -642,7 +643,7 @@ def test_an_unreadable_object_costs_only_what_it_held(archive: Path, tmp_path: P
                 raise OSError(errno.EIO, "Input/output error")
             return files.open_file(path, flags)
 
-        return mock.patch("raftlog.storage.stores.directory.open_file", open_file)
+        return mock.patch("raftlog.node.storage.stores.directory.open_file", open_file)
 
     newest_of_kinds = {
         (path.parent, path.suffix): path for path in sorted(archive.rglob("*")) if path.is_file()
@@ -665,7 +666,7 @@ def test_an_unreadable_object_costs_only_what_it_held(archive: Path, tmp_path: P
 def test_a_backup_ends_before_its_damaged_last_piece(tmp_path: Path) -> None:
     (archive := tmp_path / "archive").mkdir()
     with (
-        mock.patch("raftlog.broker.archive.partition_backup.GRACE_INTERVALS", 10**6),
+        mock.patch("raftlog.node.broker.archive.partition_backup.GRACE_INTERVALS", 10**6),
         Cluster(1, {"archive.url": str(archive), **QUICK}) as cluster,
     ):
         cluster.create_topic("prices")
@@ -757,11 +758,14 @@ def test_only_an_archive_is_restored_and_only_into_an_empty_directory(
 def test_a_killed_restore_does_not_start_and_can_be_repeated(archive: Path, tmp_path: Path) -> None:
     new = tmp_path / "new"
     full = mock.patch(
-        "raftlog.restore.procedure.write_bootstrap_checkpoint",
+        "raftlog.ops.restore.procedure.write_bootstrap_checkpoint",
         side_effect=OSError(28, "No space left on device"),
     )
     # A killed process can't clean up either.
-    with full, mock.patch("raftlog.restore.target_directory.shutil.rmtree", side_effect=OSError):
+    with (
+        full,
+        mock.patch("raftlog.ops.restore.target_directory.shutil.rmtree", side_effect=OSError),
+    ):
         assert "repeat the restore" in restore(archive, "--dir", new, status=1)
     assert (
         "was interrupted"
@@ -793,7 +797,7 @@ def test_a_killed_restore_does_not_start_and_can_be_repeated(archive: Path, tmp_
 
 def test_ctrl_c_says_whether_the_archive_is_taken(archive: Path, tmp_path: Path) -> None:
     for step, is_taken in (("make_plan", False), ("write_bootstrap_checkpoint", True)):
-        with mock.patch(f"raftlog.restore.procedure.{step}", side_effect=KeyboardInterrupt):
+        with mock.patch(f"raftlog.ops.restore.procedure.{step}", side_effect=KeyboardInterrupt):
             assert (
                 "archive.claim=take"
                 in restore(archive, "--dir", tmp_path / "new", "--nodes", 1, status=130)
@@ -847,7 +851,7 @@ def test_a_cluster_that_was_just_lost_is_waited_for(archive: Path, tmp_path: Pat
     link = unpack(path.name, path.read_bytes(), owners.Link, version=owners.VERSION)
     # However slow the test is, this looks recent.
     path.write_bytes(pack(replace(link, written_ms=2**50), version=owners.VERSION))
-    with mock.patch("raftlog.restore.procedure.SILENCE_MS_MIN", 0):
+    with mock.patch("raftlog.ops.restore.procedure.SILENCE_MS_MIN", 0):
         out, err = run_here(
             "restore",
             str(archive),

@@ -22,10 +22,10 @@ from clusters.s3_server import BUCKET, S3Server
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
 
-from raftlog.environment import ObjectStore, StoredObject
-from raftlog.errors import ObjectMissing, StoreError
-from raftlog.local.files.archive_options import check_writable
-from raftlog.storage.stores.opening import open_url
+from raftlog.base.environment import ObjectStore, StoredObject
+from raftlog.base.errors import ObjectMissing, StoreError
+from raftlog.node.storage.stores.opening import open_url
+from raftlog.ops.local.files.archive_options import check_writable
 from raftlog.testing import Cluster
 from tests.conformance.archive.test_restore import QUICK, restore, send, values_of, wait_for_archive
 from tests.restored import in_kit

@@ -21,12 +21,12 @@ from confluent_kafka import Producer
 from matrix.programs import JVM
 
 from raftlog import Admin
-from raftlog.errors import GroupIdNotFound
-from raftlog.local.ports import free_ports
-from raftlog.restore.procedure import RestoreOptions, restore_cluster
+from raftlog.base.errors import GroupIdNotFound
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.restore.procedure import RestoreOptions, restore_cluster
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.jobs.mirror.mirror_helpers import Pair
+from tests.pipelines.jobs.mirror.mirror_helpers import Pair
 from tests.restored import in_kit
 from tests.seeds import seeds
 from tests.waiting import PATIENT, WAIT_S, eventually

@@ -13,21 +13,21 @@ from command_line import from_json, output
 from confluent_kafka import Producer
 
 from raftlog import Admin
-from raftlog.admin.queries.records import PartitionClient
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.core.archive.segments import RemoteSegment, SegmentState
-from raftlog.datadir.dump import Choice, dump
-from raftlog.doctor.archive import damages_of_archive
-from raftlog.doctor.checks.power import POWER_NOTE
-from raftlog.doctor.diagnosis import diagnose_directory
-from raftlog.errors import CorruptMessage
-from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
-from raftlog.protocol.batches import Compression, Record
-from raftlog.records.batch_fetcher import fetcher
-from raftlog.records.record_reader.reader import Reader
-from raftlog.server.metrics.families import families
-from raftlog.slices import at_once
+from raftlog.base.errors import CorruptMessage
+from raftlog.base.ids import REMOTE_METADATA_TOPIC, TopicPartition
+from raftlog.base.protocol.batches import Compression, Record
+from raftlog.base.slices import at_once
+from raftlog.clients.admin.queries.records import PartitionClient
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.clients.records.batch_fetcher import fetcher
+from raftlog.clients.records.record_reader.reader import Reader
+from raftlog.node.core.archive.segments import RemoteSegment, SegmentState
+from raftlog.node.server.metrics.families import families
+from raftlog.ops.datadir.dump import Choice, dump
+from raftlog.ops.doctor.archive import damages_of_archive
+from raftlog.ops.doctor.checks.power import POWER_NOTE
+from raftlog.ops.doctor.diagnosis import diagnose_directory
 from raftlog.testing import Cluster
 from tests.conformance.archive.test_archive_coordinator import files
 from tests.in_process import run_here
@@ -188,7 +188,7 @@ def test_the_doctor_and_the_metrics_follow_an_outage(cluster: Cluster, tmp_path:
     store = cluster.node(1).broker.archive_manager.archive.store
     with (
         mock.patch.object(store, "_root", tmp_path / "unmounted"),
-        mock.patch("raftlog.doctor.checks.archive.FORESEEN_S_MAX", math.inf),
+        mock.patch("raftlog.ops.doctor.checks.archive.FORESEEN_S_MAX", math.inf),
     ):
         write(cluster)
         findings_until(

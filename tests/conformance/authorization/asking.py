@@ -12,9 +12,8 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from authorization.cases import CASES, Case, Names, commit, join_streams, resource_of
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerConnection, PeerUnreachable
-from raftlog.protocol.acls import (
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.acls import (
     CLUSTER_OPERATIONS,
     GROUP_OPERATIONS,
     TOPIC_OPERATIONS,
@@ -23,8 +22,9 @@ from raftlog.protocol.acls import (
     Permission,
     ResourceType,
 )
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.messages import Fields
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.messages import Fields
+from raftlog.node.network.peers import PeerConnection, PeerUnreachable
 
 ANSWERS: Final = Path(__file__).with_name("kafka.json")  # Of Apache Kafka.
 TIMEOUT_MS: Final = 30_000

@@ -10,9 +10,9 @@ import uuid
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from raftlog.protocol.acls import CLUSTER_NAME, Operation, ResourceType
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.acls import CLUSTER_NAME, Operation, ResourceType
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
 
 TOPIC = ResourceType.TOPIC
 GROUP = ResourceType.GROUP

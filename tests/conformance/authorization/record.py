@@ -21,10 +21,10 @@ from clusters.local_cluster import HOST, Node
 
 from authorization.asking import ANSWERS, USERS, answers, user
 from authorization.cases import CASES
-from raftlog.local.ports import free_ports
-from raftlog.network.listener import OsNetwork
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.network.listener import OsNetwork
+from raftlog.node.network.peers import PeerConnection
+from raftlog.ops.local.ports import free_ports
 
 PASSWORD: Final = "secret"
 TIMEOUT_MS: Final = 30_000

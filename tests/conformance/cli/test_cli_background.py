@@ -10,7 +10,7 @@ from typing import Any
 
 from command_line import TIMEOUT_S
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 
 
 def run(*arguments: object) -> tuple[int, str, str]:

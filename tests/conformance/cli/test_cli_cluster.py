@@ -156,7 +156,7 @@ def test_an_unclean_election_needs_its_option(
     outcome = cli.json("topics", "elect-leaders", "t", status=1)
     assert [item["partition"] for item in outcome["failed"]] == [0]
     with mock.patch(
-        "raftlog.admin.elections.most_complete",
+        "raftlog.clients.admin.elections.most_complete",
         side_effect=AssertionError("the controller was not asked"),
     ):
         (risk,) = cli.json("topics", "elect-leaders", "t", "--unclean", "--dry-run")["at_risk"]

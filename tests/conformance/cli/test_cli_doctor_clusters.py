@@ -1,4 +1,4 @@
-"""`raftlog doctor` with real clusters. What each check finds is tested in tests/doctor."""
+"""`raftlog doctor` with real clusters. What each check finds is tested in tests/ops/doctor."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ import pytest
 from command_line import CommandLine, output, produce, unique
 from share_member import ShareMember
 
-from raftlog.admin.queries.groups import commit_offsets
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.doctor import reading as doctor_reading
-from raftlog.doctor.checks import examine
-from raftlog.doctor.diagnosis import jobs_and_diagnosis
-from raftlog.doctor.facts import Facts
-from raftlog.doctor.gathering import gather
-from raftlog.doctor.reading import readings_of
-from raftlog.ids import TopicPartition
-from raftlog.system.clocks import wall_ms
+from raftlog.base.ids import TopicPartition
+from raftlog.base.system.clocks import wall_ms
+from raftlog.base.version import RELEASE
+from raftlog.clients.admin.queries.groups import commit_offsets
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.ops.doctor import reading as doctor_reading
+from raftlog.ops.doctor.checks import examine
+from raftlog.ops.doctor.diagnosis import jobs_and_diagnosis
+from raftlog.ops.doctor.facts import Facts
+from raftlog.ops.doctor.gathering import gather
+from raftlog.ops.doctor.reading import readings_of
 from raftlog.testing import Cluster
-from raftlog.version import RELEASE
 from tests.in_process import run_here
 from tests.waiting import eventually
 

@@ -17,7 +17,7 @@ import typer
 from command_line import in_step, options_for
 from raftlog_cli.main import make_app, run
 
-from raftlog.local.security.protection import AUTHORIZER
+from raftlog.ops.local.security.protection import AUTHORIZER
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT
 

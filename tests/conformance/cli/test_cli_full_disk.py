@@ -11,17 +11,17 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin
-from raftlog.admin.queries.records import PartitionClient
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.datadir import full_disk, uploads
-from raftlog.doctor import diagnosis
-from raftlog.doctor import directory as doctor_directory
-from raftlog.errors import StorageError
-from raftlog.ids import TopicPartition
-from raftlog.local.files.node_files import write_properties
-from raftlog.protocol.batches import Compression, Record
-from raftlog.storage.stores.directory import DirectoryStore
+from raftlog.base.errors import StorageError
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Compression, Record
+from raftlog.clients.admin.queries.records import PartitionClient
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.node.storage.stores.directory import DirectoryStore
+from raftlog.ops.datadir import full_disk, uploads
+from raftlog.ops.doctor import diagnosis
+from raftlog.ops.doctor import directory as doctor_directory
+from raftlog.ops.local.files.node_files import write_properties
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.json_fields import check_fields

@@ -16,11 +16,11 @@ import pytest
 from command_line import CommandLine, OutsideCluster, command_for, produce, unique
 from test_cli_up import event, start_up, stop_up
 
-from raftlog.admin.moves import balance
-from raftlog.admin.queries.reassignments import list_ongoing
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.local.ports import free_ports
+from raftlog.clients.admin.moves import balance
+from raftlog.clients.admin.queries.reassignments import list_ongoing
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.waiting import eventually
 

@@ -15,7 +15,7 @@ from command_line import CommandLine, options_for, output, refusal, unique
 from raftlog_cli.commands.records.produce_input import Input
 
 import raftlog
-from raftlog.client.errors import ClientError
+from raftlog.clients.client.errors import ClientError
 from tests.in_process import run_here
 from tests.waiting import eventually
 
@@ -249,7 +249,7 @@ def test_an_interrupted_file_continues(cli: CommandLine, topic: str) -> None:
     command = (*options_for(cli.cluster), "produce", topic)
     with (
         mock.patch.object(Input, "records", interrupted),
-        mock.patch("raftlog.records.librdkafka_producer.sender.INTERRUPTED_S_MAX", 60),
+        mock.patch("raftlog.clients.records.librdkafka_producer.sender.INTERRUPTED_S_MAX", 60),
     ):
         assert run_here(*command, stdin="1\n2\n", status=130)[1].endswith("--skip 1\n")
     run_here(*command, "--skip", "1", stdin="1\n2\n")

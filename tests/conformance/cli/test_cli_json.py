@@ -211,24 +211,26 @@ ELSEWHERE = {
     **dict.fromkeys(
         ("log restore", "log discard"), "need records that were set aside: test_cli_restore.py"
     ),
-    "chaos run": "takes minutes: tests/chaos",
+    "chaos run": "takes minutes: tests/ops/chaos",
     "chaos check": "test_chaos_commands.py",
     "chaos client": "is a process of `chaos run`",
     "chaos format": "is a text for people",
     "metrics dashboard": "is JSON for Grafana: test_prometheus.py",
-    **dict.fromkeys(("jobs list", "jobs run", "jobs check", "jobs remove"), "tests/jobs"),
-    **dict.fromkeys(("jobs reload", "jobs refill"), "tests/jobs"),
+    **dict.fromkeys(("jobs list", "jobs run", "jobs check", "jobs remove"), "tests/pipelines/jobs"),
+    **dict.fromkeys(("jobs reload", "jobs refill"), "tests/pipelines/jobs"),
     "jobs dismiss-bad-records": "it needs bad records: test_open_bad_records.py",
-    **dict.fromkeys(("jobs pause", "jobs resume", "jobs restart"), "tests/jobs/test_requests.py"),
-    "jobs describe": "test_console_pipeline.py",
-    "mirror": "it needs two clusters: tests/jobs/mirror",
     **dict.fromkeys(
-        ("capture", "jobs snapshot", "jobs verify"), "they need PostgreSQL: tests/jobs"
+        ("jobs pause", "jobs resume", "jobs restart"), "tests/pipelines/jobs/test_requests.py"
     ),
-    "http": "serves until it is stopped: tests/jobs/http/senders",
+    "jobs describe": "test_console_pipeline.py",
+    "mirror": "it needs two clusters: tests/pipelines/jobs/mirror",
+    **dict.fromkeys(
+        ("capture", "jobs snapshot", "jobs verify"), "they need PostgreSQL: tests/pipelines/jobs"
+    ),
+    "http": "serves until it is stopped: tests/pipelines/jobs/http/senders",
     "metrics jobs": "serves until it is stopped: test_watching_jobs.py",
-    "sink": "it needs a table: tests/jobs/sink",
-    "sql": "its fields are the columns of the query: tests/tables",
+    "sink": "it needs a table: tests/pipelines/jobs/sink",
+    "sql": "its fields are the columns of the query: tests/pipelines/tables",
     "docs": "are texts for people",
 }
 WITHOUT_JSON = {"docs", "start", "metrics dashboard", "chaos client", "chaos format"}

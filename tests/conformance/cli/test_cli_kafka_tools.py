@@ -13,8 +13,8 @@ import pytest
 from command_line import in_step, options_for
 from raftlog_cli.commands.docs import read_page
 
-from raftlog.local.security.protection import AUTHORIZER
-from raftlog.system.namespaces import what_is_missing
+from raftlog.base.system.namespaces import what_is_missing
+from raftlog.ops.local.security.protection import AUTHORIZER
 from raftlog.testing import Cluster
 from tests.in_process import outcome_of
 from tests.internal_topics import FEW_PARTITIONS_VARIABLES

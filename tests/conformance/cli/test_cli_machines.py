@@ -19,13 +19,14 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from raftlog_cli.main import run
 
-from raftlog import Admin, compiled
-from raftlog.client.brokers import Brokers
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.local.nodes.joining import add_node
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command, start_process, stop_processes
+from raftlog import Admin
+from raftlog.base import compiled
+from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.ops.local.nodes.joining import add_node
+from raftlog.ops.local.ports import free_ports
 from tests.waiting import PATIENT, WAIT_S, eventually
 
 MACHINES = (1, 2, 3)

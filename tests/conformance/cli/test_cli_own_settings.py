@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from command_line import CommandLine, produce
 
-from raftlog.admin import moving
-from raftlog.admin.moves import leaving
+from raftlog.clients.admin import moving
+from raftlog.clients.admin.moves import leaving
 from raftlog.testing import Cluster
 
 RATE = "follower.replication.throttled.rate"

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command
+from raftlog.clients.children.processes import raftlog_command
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.in_process import outcome_of, run_here
 from tests.waiting import WAIT_S

@@ -13,7 +13,7 @@ from command_line import (
     CommandLine,
 )
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.waiting import PATIENT
 

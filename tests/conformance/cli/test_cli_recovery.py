@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from raftlog_cli.main import run
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.waiting import GaveUp, eventually
 
 WAIT_S = 120.0

@@ -29,10 +29,10 @@ from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
 from registries import APICURIO_VARIABLE, apicurio, small_registry
 
-from raftlog.client.session import Session
-from raftlog.local.security.authority import Authority
-from raftlog.registry.embedded import start_registry, stopping_registries
-from raftlog.registry.formats.protobuf import Protobuf
+from raftlog.clients.client.session import Session
+from raftlog.clients.registry.embedded import start_registry, stopping_registries
+from raftlog.clients.registry.formats.protobuf import Protobuf
+from raftlog.ops.local.security.authority import Authority
 from raftlog.testing import Cluster
 from tests.waiting import eventually
 

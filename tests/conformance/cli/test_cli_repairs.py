@@ -20,8 +20,8 @@ from command_line import TIMEOUT_S, CommandLine, OutsideCluster, produce
 from raftlog_cli.main import run
 from test_cli_up import start_up, stop_up
 
-from raftlog.local.files.node_files import edit_properties, read_properties
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.files.node_files import edit_properties, read_properties
+from raftlog.ops.local.ports import free_ports
 from tests.waiting import eventually
 
 CLI = [sys.executable, "-m", "raftlog_cli"]

@@ -14,13 +14,13 @@ import pytest
 from command_line import CommandLine, unique
 from raftlog_cli.main import run
 
-from raftlog.admin.queries.offsets import delete_records
-from raftlog.admin.queries.records import PartitionClient
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.ids import TopicPartition, format_uuid
-from raftlog.protocol.batches import Compression, Record, decode_batch, encode_batch
-from raftlog.server.metrics.families import FIGURES
+from raftlog.base.ids import TopicPartition, format_uuid
+from raftlog.base.protocol.batches import Compression, Record, decode_batch, encode_batch
+from raftlog.clients.admin.queries.offsets import delete_records
+from raftlog.clients.admin.queries.records import PartitionClient
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.node.server.metrics.families import FIGURES
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

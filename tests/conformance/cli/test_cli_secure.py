@@ -32,17 +32,17 @@ from raftlog_cli.common_options import Given
 from starlette.testclient import TestClient
 
 from raftlog import Admin, NotAuthorized, Record
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.console.queries import Limits
-from raftlog.console.server import make_app
-from raftlog.local.files.node_files import read_properties
-from raftlog.local.ports import free_ports
-from raftlog.registry.embedded import stopping_registries
-from raftlog.server.run import DENIALS_FILE
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.clients.registry.embedded import stopping_registries
+from raftlog.node.server.run import DENIALS_FILE
+from raftlog.ops.console.queries import Limits
+from raftlog.ops.console.server import make_app
+from raftlog.ops.local.files.node_files import read_properties
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import run_here
+from tests.pipelines.workers.workers import working
 from tests.waiting import eventually
-from tests.workers.workers import working
 
 TIMEOUT_S = 120.0
 CLI = [sys.executable, "-m", "raftlog_cli"]

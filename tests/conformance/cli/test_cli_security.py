@@ -12,10 +12,10 @@ import pytest
 from command_line import CommandLine, produce
 from raftlog_cli.commands.records import consume
 
-from raftlog.client import session
-from raftlog.protocol.principals import Principal
-from raftlog.records.consuming import COMMAND
-from raftlog.server.dispatch.router import Router
+from raftlog.base.protocol.principals import Principal
+from raftlog.clients.client import session
+from raftlog.clients.records.consuming import COMMAND
+from raftlog.node.server.dispatch.router import Router
 from raftlog.testing import Cluster
 
 

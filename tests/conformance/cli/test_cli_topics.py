@@ -12,11 +12,11 @@ from raftlog_cli.commands.records.printer import Printer
 from raftlog_cli.commands.topics import changes
 
 from raftlog import Admin
-from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
-from raftlog.records.consuming import COMMAND, ConsumeOptions
-from raftlog.records.record_reader.reader import Reader, Selection
-from raftlog.records.text.output_formats import compile_format
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.client.session import Session
+from raftlog.clients.records.consuming import COMMAND, ConsumeOptions
+from raftlog.clients.records.record_reader.reader import Reader, Selection
+from raftlog.clients.records.text.output_formats import compile_format
 
 FIRST_MS = 1_700_000_000_000
 

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from command_line import CommandLine, raftlog, unique
 
-from raftlog.admin.queries.transactions import open_transactions
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import Record, encode_batch
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.clients.admin.queries.transactions import open_transactions
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
 from tests.waiting import eventually
 
 WAIT_S = 60.0

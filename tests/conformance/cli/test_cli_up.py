@@ -16,7 +16,7 @@ from command_line import (
     TIMEOUT_S,
 )
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 
 pytestmark = pytest.mark.failover
 

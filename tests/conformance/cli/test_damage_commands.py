@@ -16,22 +16,22 @@ import pytest
 from starlette.testclient import TestClient
 
 from raftlog import Admin, ClientError, NotFound, Record
-from raftlog.admin import losses, scrubbing
-from raftlog.admin.queries.scrubs import send_scrub
-from raftlog.broker.repair import scheduler
-from raftlog.broker.repair.scrubber import Scrubber
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.console.server import make_app
-from raftlog.ids import TopicPartition
-from raftlog.protocol import scrub_report
-from raftlog.protocol.lost_schemas import SKIPPED_IDS
-from raftlog.protocol.repair_requests import ScrubAction
-from raftlog.registry.records import SCHEMA, Key, StoredSchema, encode_key, encode_value
-from raftlog.registry.state import State
-from raftlog.server.metrics.families import families
-from raftlog.slices import at_once
-from raftlog.storage.side_files.file_damage import DamagedFile
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol import scrub_report
+from raftlog.base.protocol.lost_schemas import SKIPPED_IDS
+from raftlog.base.protocol.repair_requests import ScrubAction
+from raftlog.base.slices import at_once
+from raftlog.clients.admin import losses, scrubbing
+from raftlog.clients.admin.queries.scrubs import send_scrub
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.clients.registry.records import SCHEMA, Key, StoredSchema, encode_key, encode_value
+from raftlog.clients.registry.state import State
+from raftlog.node.broker.repair import scheduler
+from raftlog.node.broker.repair.scrubber import Scrubber
+from raftlog.node.server.metrics.families import families
+from raftlog.node.storage.side_files.file_damage import DamagedFile
+from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.json_fields import check_fields

@@ -25,10 +25,10 @@ from page_forms import hidden_in
 from registries import small_registry
 from starlette.testclient import TestClient
 
-from raftlog.client.session import Session
-from raftlog.console.server import make_app
-from raftlog.local.up.lazy_console import open_lazily
-from raftlog.registry.embedded import start_registry, stopping_registries
+from raftlog.clients.client.session import Session
+from raftlog.clients.registry.embedded import start_registry, stopping_registries
+from raftlog.ops.console.server import make_app
+from raftlog.ops.local.up.lazy_console import open_lazily
 
 BASE: Final = "http://localhost:8080"
 MARKUP: Final = "<script>alert('x')</script>\"&"

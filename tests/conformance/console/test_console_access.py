@@ -14,9 +14,9 @@ from confluent_kafka import Producer
 from page_forms import hidden_in
 from starlette.testclient import TestClient
 
-from raftlog.client.session import Session
-from raftlog.console.page import path_part
-from raftlog.console.server import make_app
+from raftlog.clients.client.session import Session
+from raftlog.ops.console.page import path_part
+from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
 
 BASE: Final = "http://localhost:8080"

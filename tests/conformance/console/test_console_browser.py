@@ -15,14 +15,14 @@ from command_line import unique
 from confluent_kafka import Consumer, Producer
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.console.page import path_part
-from raftlog.console.server import make_app
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.ops.console.page import path_part
+from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
 from tests.browser import CHROMIUM, QUIET, needs_chromium
-from tests.jobs.test_job_runner import in_state
-from tests.jobs.test_requests import Copy
+from tests.pipelines.jobs.test_job_runner import in_state
+from tests.pipelines.jobs.test_requests import Copy
 
 MARKUP: Final = "<img src=x onerror=document.title='broken'>"
 

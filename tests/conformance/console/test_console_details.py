@@ -18,11 +18,11 @@ from matrix.outcome import wait_for
 from starlette.testclient import TestClient
 
 from raftlog import Admin, Record, work
-from raftlog.client.errors import InvalidArgument
-from raftlog.client.session import Session
-from raftlog.console.differences import Line, differences
-from raftlog.console.server import make_app
-from raftlog.registry.embedded import start_registry, stopping_registries
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.client.session import Session
+from raftlog.clients.registry.embedded import start_registry, stopping_registries
+from raftlog.ops.console.differences import Line, differences
+from raftlog.ops.console.server import make_app
 
 DIGITS: Final = "12345678901234567890.10"
 

@@ -18,12 +18,12 @@ from page_forms import hidden_in
 from share_member import ShareMember
 from starlette.testclient import TestClient
 
-from raftlog.admin.queries.shares import set_share_offsets
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.console.page import path_part
-from raftlog.console.server import make_app
-from raftlog.ids import TopicPartition
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.admin.queries.shares import set_share_offsets
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.ops.console.page import path_part
+from raftlog.ops.console.server import make_app
 from tests.waiting import eventually
 
 BASE: Final = "http://localhost:8080"

@@ -11,10 +11,10 @@ from command_line import Served, unique
 from starlette.testclient import TestClient
 
 from raftlog import Admin
-from raftlog.client.session import Session
-from raftlog.console.pages.live import RECORDS_PER_POLL, notes_on_removed
-from raftlog.console.server import make_app
-from raftlog.ids import TopicPartition
+from raftlog.base.ids import TopicPartition
+from raftlog.clients.client.session import Session
+from raftlog.ops.console.pages.live import RECORDS_PER_POLL, notes_on_removed
+from raftlog.ops.console.server import make_app
 
 
 @pytest.fixture(scope="module")

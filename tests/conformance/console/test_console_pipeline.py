@@ -20,32 +20,32 @@ from raftlog_cli.commands.console import listening
 from starlette.testclient import TestClient
 
 from raftlog import Admin, Record
-from raftlog.admin.holdups import Holdup
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.console.cluster import Answer
-from raftlog.console.map.boxes import Box, boxes_of, broken_steps
-from raftlog.console.map.survey import Samples, Waits, rates_of, still_groups, survey
-from raftlog.console.server import make_app
-from raftlog.console.serving import make_server
-from raftlog.doctor.checks.jobs import check_jobs
-from raftlog.doctor.facts import Facts
-from raftlog.doctor.findings import Finding, Level
-from raftlog.doctor.job_description import WITHHELD, describe_job, permitted_gaps, problems_of
-from raftlog.ids import SINK_MARK, SQL_MARK, WINDOW_HEADER, TopicPartition
-from raftlog.jobs.runtime.job_file import Job
-from raftlog.jobs.runtime.redaction import Redaction, without_strings
-from raftlog.pipeline import status
-from raftlog.pipeline.gaps import Gap
-from raftlog.pipeline.links import Destination, Difference, Link
-from raftlog.pipeline.owners import Pipeline, Role
-from raftlog.pipeline.problems import Cause, Problem
-from raftlog.pipeline.reports import Run, with_variable_names
+from raftlog.base.ids import SINK_MARK, SQL_MARK, WINDOW_HEADER, TopicPartition
+from raftlog.base.text.passwords import without_login
+from raftlog.clients.admin.holdups import Holdup
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.ops.console.cluster import Answer
+from raftlog.ops.console.map.boxes import Box, boxes_of, broken_steps
+from raftlog.ops.console.map.survey import Samples, Waits, rates_of, still_groups, survey
+from raftlog.ops.console.server import make_app
+from raftlog.ops.console.serving import make_server
+from raftlog.ops.doctor.checks.jobs import check_jobs
+from raftlog.ops.doctor.facts import Facts
+from raftlog.ops.doctor.findings import Finding, Level
+from raftlog.ops.doctor.job_description import WITHHELD, describe_job, permitted_gaps, problems_of
+from raftlog.pipelines.jobs.runtime.job_file import Job
+from raftlog.pipelines.jobs.runtime.redaction import Redaction, without_strings
+from raftlog.pipelines.pipeline import status
+from raftlog.pipelines.pipeline.gaps import Gap
+from raftlog.pipelines.pipeline.links import Destination, Difference, Link
+from raftlog.pipelines.pipeline.owners import Pipeline, Role
+from raftlog.pipelines.pipeline.problems import Cause, Problem
+from raftlog.pipelines.pipeline.reports import Run, with_variable_names
 from raftlog.testing import Cluster
-from raftlog.text.passwords import without_login
 from tests.browser import CHROMIUM, QUIET, needs_chromium
 from tests.in_process import run_here
-from tests.jobs.test_stored_health import SETTINGS, Site
+from tests.pipelines.jobs.test_stored_health import SETTINGS, Site
 
 TABLES = ("a", "b", "c", "orders", "salaries")
 MARKUP = "<img src=x>"

@@ -11,9 +11,9 @@ import pytest
 from command_line import Served, unique
 from starlette.testclient import TestClient
 
-from raftlog.client.errors import InvalidArgument
-from raftlog.client.session import Session
-from raftlog.console.server import make_app
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.client.session import Session
+from raftlog.ops.console.server import make_app
 from tests.manual_pages import ROOT
 
 ADDRESS: Final = re.compile(r'(href|src|action|data-source|data-plot|data-live)="([^"]*)"')
@@ -23,7 +23,7 @@ PREFIX: Final = {"X-Forwarded-Prefix": "/kafka"}
 def test_every_link_of_every_template_begins_with_the_root() -> None:
     templates = {
         path.name: path.read_text(encoding="utf-8")
-        for path in (ROOT / "raftlog" / "console").rglob("*.html")
+        for path in (ROOT / "raftlog" / "ops" / "console").rglob("*.html")
     }
     allowed = ("{{ root }}", "{{ linked(", "{{ newer }}", "{{ older }}", "#", "?")
     assert [

@@ -16,8 +16,8 @@ from registries import small_registry
 from starlette.testclient import TestClient
 
 from raftlog import Admin, Reject, work
-from raftlog.client.session import Session
-from raftlog.console.server import make_app
+from raftlog.clients.client.session import Session
+from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
 
 BASE: Final = "http://localhost:8080"

@@ -18,13 +18,13 @@ from playwright.sync_api import Page, expect, sync_playwright
 from raftlog_cli.commands.console import listening
 
 from raftlog import Admin, Record, Reject, work
-from raftlog.client.session import Session
-from raftlog.console.pages import current_rows
-from raftlog.console.server import make_app
-from raftlog.console.serving import make_server
+from raftlog.clients.client.session import Session
+from raftlog.ops.console.pages import current_rows
+from raftlog.ops.console.server import make_app
+from raftlog.ops.console.serving import make_server
 from raftlog.testing import Cluster
 from tests.browser import CHROMIUM, QUIET, needs_chromium
-from tests.jobs.http.senders.pages import check_pages
+from tests.pipelines.jobs.http.senders.pages import check_pages
 
 TIMEOUT_MS: Final = 60_000
 MARKUP: Final = "<img src=x>"

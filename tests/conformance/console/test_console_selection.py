@@ -15,10 +15,10 @@ from command_line import TIMEOUT_S, Served, unique
 from confluent_kafka import Producer
 from starlette.testclient import TestClient
 
-from raftlog.client.session import Session
-from raftlog.console import csv_files
-from raftlog.console.server import make_app
-from raftlog.console.typed_times import parse_typed_time
+from raftlog.clients.client.session import Session
+from raftlog.ops.console import csv_files
+from raftlog.ops.console.server import make_app
+from raftlog.ops.console.typed_times import parse_typed_time
 
 NOON_MS: Final = 1_769_860_800_000  # 2026-01-31T12:00:00Z.
 COUNT: Final = 200

@@ -12,11 +12,11 @@ import pytest
 from starlette.testclient import TestClient
 
 from raftlog import Admin
-from raftlog.client.session import Session
-from raftlog.console import accounts
-from raftlog.console.server import make_app
+from raftlog.clients.client.session import Session
+from raftlog.ops.console import accounts
+from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
-from tests.admin.test_access import SETTINGS, log_in
+from tests.clients.admin.test_access import SETTINGS, log_in
 from tests.in_process import run_here
 from tests.waiting import catch_up, eventually
 

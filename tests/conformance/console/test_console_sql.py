@@ -20,18 +20,18 @@ from command_line import Served, unique
 from starlette.testclient import TestClient
 
 from raftlog import Admin, Record
-from raftlog.admin.connected import connect
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.console import queries
-from raftlog.console.accounts import UserSession
-from raftlog.console.cluster import Busy
-from raftlog.console.queries import Limits, Queries, job_of
-from raftlog.console.server import make_app
-from raftlog.system.processes import Process, start_child
-from raftlog.tables.client import TableClient
-from raftlog.tables.confinement import confine
-from raftlog.tables.sql.engine import OFFLINE, query
+from raftlog.base.system.processes import Process, start_child
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.ops.console import queries
+from raftlog.ops.console.accounts import UserSession
+from raftlog.ops.console.cluster import Busy
+from raftlog.ops.console.queries import Limits, Queries, job_of
+from raftlog.ops.console.server import make_app
+from raftlog.pipelines.tables.client import TableClient
+from raftlog.pipelines.tables.confinement import confine
+from raftlog.pipelines.tables.sql.engine import OFFLINE, query
 
 pytestmark = pytest.mark.long
 

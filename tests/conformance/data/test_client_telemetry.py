@@ -14,8 +14,8 @@ from config_requests import SET, ask
 from matrix.outcome import wait_for
 from opentelemetry.proto.metrics.v1.metrics_pb2 import Gauge, Metric, MetricsData, NumberDataPoint
 
-from raftlog.protocol.compression import Compression, compress
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.protocol.compression import Compression, compress
+from raftlog.base.protocol.messages import ApiKey
 from raftlog.testing import Cluster
 
 CLIENT_METRICS = 16

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from matrix.outcome import wait_for
 
-from raftlog.ids import NO_NODE, TopicPartition
+from raftlog.base.ids import NO_NODE, TopicPartition
 from raftlog.testing import Cluster
 from tests.seeds import seeds
 

@@ -32,9 +32,9 @@ from confluent_kafka.admin import (
 )
 from kafka import KafkaConsumer
 
-from raftlog.config.node import RACK_AWARE_SELECTOR
-from raftlog.ids import TopicPartition as Partition
-from raftlog.protocol.batches import iterate_headers
+from raftlog.base.config.node import RACK_AWARE_SELECTOR
+from raftlog.base.ids import TopicPartition as Partition
+from raftlog.base.protocol.batches import iterate_headers
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

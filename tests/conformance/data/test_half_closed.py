@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from raftlog import Admin, Record
-from raftlog.broker.replication.leader.fetch_service import FetchService
-from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.network.connection import ServerConnection
-from raftlog.protocol.batches import decode_records
-from raftlog.protocol.messages import ApiKey, decode_response, encode_request
+from raftlog.base.protocol.batches import decode_records
+from raftlog.base.protocol.messages import ApiKey, decode_response, encode_request
+from raftlog.node.broker.replication.leader.fetch_service import FetchService
+from raftlog.node.broker.replication.partitions.partition import Partition
+from raftlog.node.network.connection import ServerConnection
 from raftlog.testing import Cluster
 from tests.waiting import until
 

@@ -11,11 +11,11 @@ from contextlib import closing
 import pytest
 
 from raftlog import Admin
-from raftlog.doctor.bad_batches import SMALL_FETCH
-from raftlog.doctor.checks.health import check_compaction_backlogs
-from raftlog.doctor.facts import Facts
-from raftlog.errors import ErrorCode
-from raftlog.protocol.health_report import GrowingBacklog, HealthReport
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.health_report import GrowingBacklog, HealthReport
+from raftlog.ops.doctor.bad_batches import SMALL_FETCH
+from raftlog.ops.doctor.checks.health import check_compaction_backlogs
+from raftlog.ops.doctor.facts import Facts
 from raftlog.testing import Cluster
 from raftlog.types import Finding
 from tests.in_process import run_here

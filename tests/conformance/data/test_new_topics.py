@@ -18,7 +18,7 @@ from kafka import KafkaConsumer, KafkaProducer
 from matrix.programs import JVM, SOURCES
 
 from raftlog import Admin
-from raftlog.core.log.producers import ProducerStates
+from raftlog.node.core.log.producers import ProducerStates
 from raftlog.testing import Cluster
 from raftlog.testing.faults import faults, requests
 from tests.waiting import PATIENT, WAIT_S, catch_up, eventually

@@ -34,8 +34,8 @@ from confluent_kafka.admin import (
 from joserfc import jwt
 from joserfc.jwk import KeySet, RSAKey
 
-from raftlog.errors import RaftlogError
-from raftlog.local.security.authority import Authority
+from raftlog.base.errors import RaftlogError
+from raftlog.ops.local.security.authority import Authority
 from raftlog.testing import Cluster, Snapshot
 from tests.kafka_node import JAVA
 

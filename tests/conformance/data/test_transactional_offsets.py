@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from raftlog.core.coordinators.keys import partition_of
-from raftlog.ids import GROUP_METADATA_TOPIC
+from raftlog.base.ids import GROUP_METADATA_TOPIC
+from raftlog.node.core.coordinators.keys import partition_of
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

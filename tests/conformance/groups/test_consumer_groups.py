@@ -18,7 +18,7 @@ from matrix.members import ConfluentMember
 from matrix.reference import PARTITIONS, Reference, spread_records, values
 from test_group_clients import has_committed, kill_coordinator
 
-from raftlog.core.coordinators.groups.consumer import resolving
+from raftlog.node.core.coordinators.groups.consumer import resolving
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

@@ -15,8 +15,8 @@ from matrix.grouping import share
 from matrix.members import AiokafkaMember, ConfluentMember, KafkaPythonMember, ThreadMember
 from matrix.reference import PARTITIONS, Reference, spread_records, values
 
-from raftlog.core.coordinators.keys import partition_of
-from raftlog.ids import GROUP_METADATA_TOPIC
+from raftlog.base.ids import GROUP_METADATA_TOPIC
+from raftlog.node.core.coordinators.keys import partition_of
 from raftlog.testing import Cluster
 
 OFFSETS_PARTITIONS = 5

@@ -22,7 +22,7 @@ from confluent_kafka.admin import (
 from matrix.client import Membership, wait_for_members
 from matrix.members import ConfluentMember
 
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.protocol.messages import ApiKey
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

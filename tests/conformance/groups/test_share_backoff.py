@@ -17,8 +17,8 @@ from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 from matrix.programs import SOURCES
 
 from raftlog import Admin
-from raftlog.local.files.node_files import edit_properties
-from raftlog.local.processes import kill_processes, start_process
+from raftlog.clients.children.processes import kill_processes, start_process
+from raftlog.ops.local.files.node_files import edit_properties
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.kafka_node import JAVA

@@ -21,9 +21,9 @@ from typing import Any
 from confluent_kafka import Consumer, Producer
 from hostile_requests import NODE_ID
 
-from raftlog.ids import format_uuid
-from raftlog.protocol.apis import API_VERSIONS, ApiKey
-from raftlog.protocol.messages import Fields, MalformedFrame, decode_response, encode_request
+from raftlog.base.ids import format_uuid
+from raftlog.base.protocol.apis import API_VERSIONS, ApiKey
+from raftlog.base.protocol.messages import Fields, MalformedFrame, decode_response, encode_request
 from raftlog.testing import Cluster
 from tests import seeds
 
@@ -60,7 +60,7 @@ class LogCheck(logging.Handler):
         text = record.getMessage()
         self.lines += 1
         self.longest = max(self.longest, len(text))
-        refused_a_voter = record.name == "raftlog.quorum.transport"
+        refused_a_voter = record.name == "raftlog.node.quorum.peers.transport"
         if (
             record.exc_info
             or "\n" in text

@@ -8,10 +8,10 @@ import uuid
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from raftlog.protocol.apis import API_VERSIONS, ApiKey
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import Fields, encode_request
-from raftlog.protocol.schemas import FieldSpec, MessageSchema, api_message
+from raftlog.base.protocol.apis import API_VERSIONS, ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import Fields, encode_request
+from raftlog.base.protocol.schemas import FieldSpec, MessageSchema, api_message
 
 KNOWN_TOPIC: Final = "target"
 NODE_ID: Final = 1  # The tested node. Requests that would properly stop or fence it are not sent.

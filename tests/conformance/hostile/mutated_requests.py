@@ -15,15 +15,15 @@ from typing import Any, Final, NamedTuple
 from hostile_requests import NUMBERS_OF_NODES, HostileRequests
 from ordinary_clients import Recorded
 
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.messages import (
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.messages import (
     Fields,
     decode_request,
     encode_request,
     has_flexible_header,
     parse_request_header,
 )
-from raftlog.protocol.schemas import FieldSpec, MessageSchema, api_message
+from raftlog.base.protocol.schemas import FieldSpec, MessageSchema, api_message
 
 NOBODY: Final = 77  # Replaces the node's own id where a request would properly fence or replace it.
 ACTS_ON_NODES: Final = frozenset({ApiKey.BROKER_REGISTRATION, ApiKey.BROKER_HEARTBEAT})

@@ -19,8 +19,8 @@ from aiokafka.admin import AIOKafkaAdminClient
 from confluent_kafka import admin as librdkafka
 from kafka.admin import KafkaAdminClient
 
-from raftlog.network.connection import ServerConnection
-from raftlog.protocol.messages import MalformedFrame, parse_request_header
+from raftlog.base.protocol.messages import MalformedFrame, parse_request_header
+from raftlog.node.network.connection import ServerConnection
 from raftlog.testing import Cluster
 
 KEPT_PER_VERSION: Final = 3  # Requests with different lengths. The longest have the most fields.

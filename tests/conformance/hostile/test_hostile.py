@@ -37,11 +37,11 @@ from hostile_node import (
 )
 from hostile_requests import KNOWN_TOPIC, NODE_ID, HostileRequests, good_batch
 
-from raftlog.errors import ErrorCode
-from raftlog.protocol.apis import ApiKey, api_name
-from raftlog.protocol.batches import Compression, Record, encode_batch
-from raftlog.protocol.checksum import crc32c
-from raftlog.protocol.messages import decode_response, encode_request
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.apis import ApiKey, api_name
+from raftlog.base.protocol.batches import Compression, Record, encode_batch
+from raftlog.base.protocol.checksum import crc32c
+from raftlog.base.protocol.messages import decode_response, encode_request
 from raftlog.testing import Cluster
 
 

@@ -28,10 +28,10 @@ from hostile_requests import NODE_ID
 from mutated_requests import MutatedRequests
 from ordinary_clients import TOPIC, Recorded, everyday, recording
 
-from raftlog.config.node import STANDARD_AUTHORIZER
-from raftlog.network.connection import RequestContext
-from raftlog.protocol.apis import ApiKey, api_name
-from raftlog.server.authorization.access import Access
+from raftlog.base.config.node import STANDARD_AUTHORIZER
+from raftlog.base.protocol.apis import ApiKey, api_name
+from raftlog.node.network.connection import RequestContext
+from raftlog.node.server.authorization.access import Access
 from raftlog.testing import Cluster
 
 MUTATED = "ordinary"  # The client id of the mutated requests.

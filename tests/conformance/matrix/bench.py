@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 
-from raftlog.config.flushing import FLUSH
-from raftlog.config.kafka_defaults import KAFKA_BEHAVIOUR
+from raftlog.base.config.flushing import FLUSH
+from raftlog.base.config.kafka_defaults import KAFKA_BEHAVIOUR
 
 from .client import Client, Member, Membership
 from .outcome import WAIT_S, wait_for

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from raftlog.local.monitoring.prometheus import ALERTS
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.monitoring.prometheus import ALERTS
+from raftlog.ops.local.ports import free_ports
 
 
 @contextmanager

@@ -9,8 +9,8 @@ from typing import Final
 import pytest
 from operating.prometheus_programs import check_query
 
-from raftlog.local.monitoring.alerts import RULES
-from raftlog.local.monitoring.grafana import dashboard_json
+from raftlog.ops.local.monitoring.alerts import RULES
+from raftlog.ops.local.monitoring.grafana import dashboard_json
 
 MIB: Final = 1 << 20
 GIB: Final = 1 << 30

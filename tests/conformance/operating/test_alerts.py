@@ -19,14 +19,14 @@ from confluent_kafka import Producer
 from operating.prometheus_programs import ask, running_prometheus
 
 from raftlog import Admin
-from raftlog.chaos.cluster import ChaosCluster
-from raftlog.client.errors import ClientError
-from raftlog.client.session import Session
-from raftlog.doctor.metrics import JobMetricsServer
-from raftlog.local.files.node_files import CONFIG_FILE, edit_properties, found_cluster_id
-from raftlog.local.monitoring.prometheus import ALERTS, DOCTOR_PORT, write_prometheus_files
-from raftlog.local.ports import free_ports
-from raftlog.registry.web import listen
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.client.session import Session
+from raftlog.clients.registry.web import listen
+from raftlog.ops.chaos.cluster import ChaosCluster
+from raftlog.ops.doctor.metrics import JobMetricsServer
+from raftlog.ops.local.files.node_files import CONFIG_FILE, edit_properties, found_cluster_id
+from raftlog.ops.local.monitoring.prometheus import ALERTS, DOCTOR_PORT, write_prometheus_files
+from raftlog.ops.local.ports import free_ports
 from tests.waiting import eventually
 
 GIB: Final = 1 << 30

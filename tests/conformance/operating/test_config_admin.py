@@ -16,7 +16,7 @@ from config_requests import BROKER, DELETE, SET, TOPIC, ask
 from matrix.outcome import wait_for
 from matrix.reference import Reference, some_records
 
-from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.base.protocol.messages import ApiKey, Fields
 from raftlog.testing import Cluster
 
 WAIT_S = 120.0
@@ -418,7 +418,7 @@ def test_invalid_changes_are_refused_one_by_one(
 def test_configs_of_loggers_and_controllers(bad_input_cluster: Cluster) -> None:
     import logging
 
-    name = "raftlog.broker.replication.replicas"
+    name = "raftlog.node.broker.replication.periodic_tasks"
     resource = {
         "resource_type": 8,
         "resource_name": "1",

@@ -16,9 +16,9 @@ from kafka import KafkaAdminClient
 from matrix.outcome import WAIT_S
 from matrix.reference import Reference, some_records, values
 
-from raftlog.core.metadata import records as r
-from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
-from raftlog.storage.disk.files import OsFiles
+from raftlog.node.core.metadata import records as r
+from raftlog.node.quorum.disk.snapshots import write_bootstrap_checkpoint
+from raftlog.node.storage.disk.files import OsFiles
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.doctor import directory
-from raftlog.local.files.node_files import cluster_settings
-from raftlog.local.growth import has_unchosen_replication
-from raftlog.local.ports import free_ports
-from raftlog.local.up.up import Observer, Ready, Stop, open_cluster, run_cluster
-from raftlog.local.up.up_options import UpOptions
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.ops.doctor import directory
+from raftlog.ops.local.files.node_files import cluster_settings
+from raftlog.ops.local.growth import has_unchosen_replication
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.up.up import Observer, Ready, Stop, open_cluster, run_cluster
+from raftlog.ops.local.up.up_options import UpOptions
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import catch_up, eventually

@@ -14,8 +14,8 @@ from clusters.local_cluster import LocalCluster
 from command_line import CommandLine, produce
 from raftlog_cli.main import run
 
-from raftlog.client.errors import ClientError
-from raftlog.local.files.node_files import prepare_data_directory, read_properties
+from raftlog.clients.client.errors import ClientError
+from raftlog.ops.local.files.node_files import prepare_data_directory, read_properties
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.failover

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.admin.queries.records import PartitionClient
-from raftlog.client.brokers import Brokers
-from raftlog.client.session import Session
-from raftlog.ids import TopicPartition
-from raftlog.local.ports import free_ports
-from raftlog.protocol.batches import Compression, Record
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Compression, Record
+from raftlog.clients.admin.queries.records import PartitionClient
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.session import Session
+from raftlog.ops.local.ports import free_ports
 from tests.in_process import run_here
 from tests.waiting import eventually
 

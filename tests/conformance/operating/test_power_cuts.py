@@ -17,10 +17,10 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog import Admin, ClientError
-from raftlog.ids import METADATA_TOPIC
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command, stop_processes
-from raftlog.local.up.running import stop_cluster
+from raftlog.base.ids import METADATA_TOPIC
+from raftlog.clients.children.processes import raftlog_command, stop_processes
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.up.running import stop_cluster
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.internal_topics import FEW_PARTITIONS_VARIABLES
@@ -59,7 +59,7 @@ def noting(flush):
 
 os.fsync, os.fdatasync = noting(os.fsync), noting(os.fdatasync)
 
-from raftlog.system import kernel_flush
+from raftlog.base.system import kernel_flush
 
 class NotingKernelFlush(kernel_flush.KernelFlush):
     def begin(self, fd):
@@ -74,7 +74,7 @@ class NotingKernelFlush(kernel_flush.KernelFlush):
 
 kernel_flush.KernelFlush = NotingKernelFlush
 
-from raftlog.storage.disk import files
+from raftlog.node.storage.disk import files
 files._JOURNAL_PLAN = files.JournalPlan(size_bytes=65536, after_syncs=1)
 """
 

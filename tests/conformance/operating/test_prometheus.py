@@ -15,10 +15,10 @@ from command_line import output
 from matrix.outcome import wait_for
 from operating.prometheus_programs import ask, running_prometheus
 
-from raftlog.local.monitoring.grafana import dashboard_json
-from raftlog.local.ports import free_ports
-from raftlog.local.security import authority
-from raftlog.local.security.protection import Protection
+from raftlog.ops.local.monitoring.grafana import dashboard_json
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.security import authority
+from raftlog.ops.local.security.protection import Protection
 from raftlog.testing import Cluster
 from tests.waiting import eventually
 

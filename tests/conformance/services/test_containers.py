@@ -26,8 +26,8 @@ from containers import (
     what_is_missing,
 )
 
-from raftlog.config.variables import variable_of
-from raftlog.local.security.protection import PLAIN_MODULE, Protection
+from raftlog.base.config.variables import variable_of
+from raftlog.ops.local.security.protection import PLAIN_MODULE, Protection
 from tests.manual_pages import ROOT
 from tests.waiting import WAIT_S
 

@@ -15,10 +15,10 @@ import pytest
 from confluent_kafka import KafkaError, Producer
 
 from raftlog import Admin
-from raftlog.client.session import Session
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command
-from raftlog.records.delivery_problems import why_no_answer
+from raftlog.clients.children.processes import raftlog_command
+from raftlog.clients.client.session import Session
+from raftlog.clients.records.delivery_problems import why_no_answer
+from raftlog.ops.local.ports import free_ports
 from tests.conformance.services.containers import hold, what_is_missing
 from tests.in_process import run_here
 from tests.waiting import PATIENT, WAIT_S, eventually

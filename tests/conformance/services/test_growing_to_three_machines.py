@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from raftlog_cli.commands.docs import read_page
 
-from raftlog.local.files.node_files import edit_properties
+from raftlog.ops.local.files.node_files import edit_properties
 from tests.conformance.services.containers import Container, Engine, Spec, what_is_missing
 from tests.manual_pages import blocks, typed_lines
 from tests.waiting import WAIT_S, eventually

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.local.ports import free_ports
-from raftlog.local.processes import raftlog_command, stop_processes
-from raftlog.local.service.systemd_unit import cluster_unit_of
-from raftlog.local.up.status import cluster_status
+from raftlog.clients.children.processes import raftlog_command, stop_processes
+from raftlog.ops.local.ports import free_ports
+from raftlog.ops.local.service.systemd_unit import cluster_unit_of
+from raftlog.ops.local.up.status import cluster_status
 from tests.waiting import eventually
 
 WAIT_S = 120

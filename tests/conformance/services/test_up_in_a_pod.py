@@ -10,7 +10,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.waiting import WAIT_S
 
 

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from prometheus_client.parser import text_string_to_metric_families
 from raftlog_cli.main import run
 
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from tests.contract import programs
 from tests.waiting import WAIT_S
 

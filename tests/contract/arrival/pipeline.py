@@ -28,13 +28,13 @@ from ordinary_year.sites.link import Link
 from raftlog_cli.main import run
 
 from raftlog import Record
-from raftlog.local.ports import free_ports
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.contract import programs
 from tests.contract.processes import Process, Program
 from tests.contract.world import SETTINGS, Site
-from tests.jobs.capture.databases import Database
-from tests.tables.lakes import Lake
+from tests.pipelines.jobs.capture.databases import Database
+from tests.pipelines.tables.lakes import Lake
 from tests.waiting import WAIT_S
 
 from .patches import LIMITS, run_patched
@@ -60,10 +60,10 @@ SHORT_SESSIONS: Final = {
 }
 # The brokers measure the delay of queues, and run in the process of pytest.
 BROKER_LIMITS: Final = (
-    ("raftlog.lateness", "LATE_AFTER_S"),
-    ("raftlog.lateness", "GROWING_S"),
-    ("raftlog.lateness", "DELAY_LOOK_S"),
-    ("raftlog.broker.sharing.leader", "DELAY_LOOK_S"),
+    ("raftlog.base.lateness", "LATE_AFTER_S"),
+    ("raftlog.base.lateness", "GROWING_S"),
+    ("raftlog.base.lateness", "DELAY_LOOK_S"),
+    ("raftlog.node.broker.sharing.leader", "DELAY_LOOK_S"),
 )
 
 JOBS: Final = """

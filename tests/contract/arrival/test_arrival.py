@@ -13,7 +13,7 @@ import pytest
 from clusters.postgres_server import VERSIONS, installations
 
 import raftlog
-from tests.jobs.capture.fixtures import installed
+from tests.pipelines.jobs.capture.fixtures import installed
 
 from . import events
 from .patches import LIMITS, receipt_of

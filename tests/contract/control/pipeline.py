@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from raftlog import Admin
-from raftlog.local.processes import start_process, stop_processes
-from raftlog.system.processes import Process
+from raftlog.base.system.processes import Process
+from raftlog.clients.children.processes import start_process, stop_processes
 from raftlog.types import JobStatus
 from tests.contract import rule
 from tests.contract.programs import Keys

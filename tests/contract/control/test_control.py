@@ -16,7 +16,7 @@ from tests.contract.planted import Bug
 from tests.contract.readers import READERS
 from tests.contract.table import EXACT
 from tests.contract.world import World
-from tests.jobs.capture.fixtures import installed
+from tests.pipelines.jobs.capture.fixtures import installed
 from tests.released.releases import python_of
 from tests.waiting import WAIT_S
 
@@ -103,7 +103,7 @@ def test_an_old_runner_ignores_requests(
 
 @LONG
 def test_a_pause_that_stops_nothing_is_noticed(open_pipeline: Opener, tmp_path: Path) -> None:
-    bug = Bug("raftlog.jobs.runtime.runner:_Instance._stop_on")
+    bug = Bug("raftlog.pipelines.jobs.runtime.runner:_Instance._stop_on")
     pipeline = open_pipeline(CHEAPEST, bug.environment(tmp_path / "bug"))
     pipeline.still_s = WAIT_S
     with pytest.raises(AssertionError, match="still works"):

@@ -14,17 +14,17 @@ from collections import deque
 from types import SimpleNamespace
 from typing import Any
 
-from raftlog.config.node import Settings
-from raftlog.controller.controller import Controller
-from raftlog.core.metadata.features import LOG_REPORTS_FEATURE, SUPPORTED_FEATURES
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.environment import Environment
-from raftlog.errors import ApiError, ErrorCode, KafkaStorageError, NotController
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.principals import ANONYMOUS
-from raftlog.quorum.states import CommittedBatch, Leadership, VoterProgress
-from raftlog.server.apis import APIS
-from raftlog.server.dispatch.serving import decide_by
+from raftlog.base.config.node import Settings
+from raftlog.base.environment import Environment
+from raftlog.base.errors import ApiError, ErrorCode, KafkaStorageError, NotController
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.principals import ANONYMOUS
+from raftlog.node.controller.controller import Controller
+from raftlog.node.core.metadata.features import LOG_REPORTS_FEATURE, SUPPORTED_FEATURES
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.quorum.states import CommittedBatch, Leadership, VoterProgress
+from raftlog.node.server.apis import APIS
+from raftlog.node.server.dispatch.serving import decide_by
 from raftlog.testing.simulation.virtual_time import VirtualClock
 
 CLUSTER_ID = "test-cluster"

@@ -10,12 +10,12 @@ from collections.abc import Iterator
 import pytest
 from controller_world import Broker, World, alter_partition, create_topics, fields, topic
 
-from raftlog.core.metadata import records as r
-from raftlog.core.metadata.first_epochs import first_epoch
-from raftlog.core.metadata.image import MetadataDelta, MetadataImage, difference
-from raftlog.core.metadata.replay import apply_batch
-from raftlog.ids import NO_NODE
-from raftlog.quorum.states import CommittedBatch, Leadership
+from raftlog.base.ids import NO_NODE
+from raftlog.node.core.metadata import records as r
+from raftlog.node.core.metadata.first_epochs import first_epoch
+from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage, difference
+from raftlog.node.core.metadata.replay import apply_batch
+from raftlog.node.quorum.states import CommittedBatch, Leadership
 from raftlog.testing.simulation.virtual_time import run
 from tests.seeds import seeds
 
@@ -454,14 +454,14 @@ def test_random_history_in_small_entries(seed: int, monkeypatch: pytest.MonkeyPa
 
     If the controller fails in the middle, the transaction is aborted.
     """
-    monkeypatch.setattr("raftlog.controller.decisions.ENTRY_RECORDS_MAX", 3)
+    monkeypatch.setattr("raftlog.node.controller.decisions.ENTRY_RECORDS_MAX", 3)
     world = run(simulate(seed))
     kinds = {r.decode(value).__class__ for batch in world.log.batches for value in batch.records}
     assert r.EndTransactionRecord in kinds, f"seed {seed}"
 
 
 def test_an_unfinished_transaction_is_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.controller.decisions.ENTRY_RECORDS_MAX", 3)
+    monkeypatch.setattr("raftlog.node.controller.decisions.ENTRY_RECORDS_MAX", 3)
 
     async def main() -> None:
         world = World()

@@ -8,25 +8,25 @@ from typing import Any
 
 from controller_world import CLUSTER_ID, DECIDED, World
 
-from raftlog.errors import ErrorCode, error_for
-from raftlog.network.connection import RequestContext
-from raftlog.protocol.messages import (
+from raftlog.base.errors import ErrorCode, error_for
+from raftlog.base.protocol.messages import (
     ApiKey,
     Fields,
     decode_response,
     encode_request,
     parse_request_header,
 )
-from raftlog.protocol.principals import ANONYMOUS, Principal, encode_principal
-from raftlog.quorum.membership.controllers import Controllers
-from raftlog.server.apis import APIS
-from raftlog.server.apis.brokers import BrokerHandlers
-from raftlog.server.apis.controllers import ControllerHandlers
-from raftlog.server.apis.partitions import ElectionHandlers
-from raftlog.server.dispatch.api import Listeners, handlers_of
-from raftlog.server.dispatch.quotas import QuotaMeter
-from raftlog.server.dispatch.router import API_VERSIONS
-from raftlog.server.dispatch.serving import decide_by, make_router
+from raftlog.base.protocol.principals import ANONYMOUS, Principal, encode_principal
+from raftlog.node.network.connection import RequestContext
+from raftlog.node.quorum.membership.controllers import Controllers
+from raftlog.node.server.apis import APIS
+from raftlog.node.server.apis.brokers import BrokerHandlers
+from raftlog.node.server.apis.controllers import ControllerHandlers
+from raftlog.node.server.apis.partitions import ElectionHandlers
+from raftlog.node.server.dispatch.api import Listeners, handlers_of
+from raftlog.node.server.dispatch.quotas import QuotaMeter
+from raftlog.node.server.dispatch.router import API_VERSIONS
+from raftlog.node.server.dispatch.serving import decide_by, make_router
 from raftlog.testing.simulation.virtual_time import run
 
 ALICE = encode_principal(Principal("User", "alice"))

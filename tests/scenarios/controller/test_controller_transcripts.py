@@ -12,11 +12,11 @@ import pathlib
 import pytest
 from controller_world import World, alter_partition, create_topics, fields, topic
 
-from raftlog.core.metadata.features import SUPPORTED_FEATURES
-from raftlog.core.metadata.image import MetadataDelta, MetadataImage
-from raftlog.core.metadata.replay import apply_batch
-from raftlog.errors import ApiError, ErrorCode
-from raftlog.quorum.states import VoterProgress
+from raftlog.base.errors import ApiError, ErrorCode
+from raftlog.node.core.metadata.features import SUPPORTED_FEATURES
+from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage
+from raftlog.node.core.metadata.replay import apply_batch
+from raftlog.node.quorum.states import VoterProgress
 from raftlog.testing.simulation.virtual_time import run
 
 TRANSCRIPTS = sorted(pathlib.Path(__file__).parent.glob("*.txt"))

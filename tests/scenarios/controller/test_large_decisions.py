@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from controller_world import World, create_topics, fields, topic
 
-from raftlog.errors import ErrorCode
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.apis import ApiKey
 from raftlog.testing.simulation import virtual_time
 
 TOPICS = 1500

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from controller_world import World, create_topics, fields, topic
 
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.protocol.apis import ApiKey
 from raftlog.testing.simulation import virtual_time
 
 ROTATED = [(1, 2, 3), (2, 3, 1), (3, 1, 2)]

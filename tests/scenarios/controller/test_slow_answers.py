@@ -8,7 +8,7 @@ import itertools
 import pytest
 from controller_world import FakeConnection, World
 
-from raftlog.controller.fencing import ANSWER_LATE_MS, PAUSE_GRACE_MS, RECONNECT_GRACE_MS
+from raftlog.node.controller.fencing import ANSWER_LATE_MS, PAUSE_GRACE_MS, RECONNECT_GRACE_MS
 from raftlog.testing.simulation import virtual_time
 
 

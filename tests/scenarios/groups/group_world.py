@@ -11,42 +11,45 @@ from typing import Any
 
 import msgspec
 
-from raftlog.config.node import Settings
-from raftlog.core.coordinators.groups.classic.group import MemberProtocol
-from raftlog.core.coordinators.groups.classic.requests import (
-    JoinReply,
-    JoinRequest,
-    MemberIdentity,
-    SyncReply,
-    SyncRequest,
-)
-from raftlog.core.coordinators.groups.codec import decode, encode
-from raftlog.core.coordinators.groups.consumer.heartbeat import check_heartbeat, consumer_heartbeat
-from raftlog.core.coordinators.groups.consumer.records import Partitions, ResolvedRegex
-from raftlog.core.coordinators.groups.consumer.requests import HeartbeatReply, HeartbeatRequest
-from raftlog.core.coordinators.groups.consumer.resolving import ResolveRegexes, store_resolved
-from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
-from raftlog.core.coordinators.groups.shard import GroupShard
-from raftlog.core.coordinators.regexes import compile_regex
-from raftlog.core.coordinators.shard import LATER, Instant, Outcome, TurnContext
-from raftlog.core.log.compaction import CompactionFilter
-from raftlog.core.log.key_map import KeyMap
-from raftlog.core.log.replay.latest_per_key import LatestPerKey
-from raftlog.core.log.transactions import AbortedTransaction
-from raftlog.core.metadata.entities import MetadataDelta, Partition, Topic
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.metadata.persistent import PersistentMap
-from raftlog.errors import ApiError, ErrorCode, NotCoordinator, error_for
-from raftlog.protocol.batches import (
+from raftlog.base.config.node import Settings
+from raftlog.base.errors import ApiError, ErrorCode, NotCoordinator, error_for
+from raftlog.base.protocol.batches import (
     NO_PRODUCER_ID,
     Record,
     decode_batch,
     encode_batch,
     parse_header,
 )
-from raftlog.protocol.consumer_protocol import encode_assignment
-from raftlog.protocol.control_records import ControlType, control_record_key, control_type_of
-from raftlog.slices import at_once
+from raftlog.base.protocol.consumer_protocol import encode_assignment
+from raftlog.base.protocol.control_records import ControlType, control_record_key, control_type_of
+from raftlog.base.slices import at_once
+from raftlog.node.core.coordinators.groups.classic.group import MemberProtocol
+from raftlog.node.core.coordinators.groups.classic.requests import (
+    JoinReply,
+    JoinRequest,
+    MemberIdentity,
+    SyncReply,
+    SyncRequest,
+)
+from raftlog.node.core.coordinators.groups.codec import decode, encode
+from raftlog.node.core.coordinators.groups.consumer.heartbeat import (
+    check_heartbeat,
+    consumer_heartbeat,
+)
+from raftlog.node.core.coordinators.groups.consumer.records import Partitions, ResolvedRegex
+from raftlog.node.core.coordinators.groups.consumer.requests import HeartbeatReply, HeartbeatRequest
+from raftlog.node.core.coordinators.groups.consumer.resolving import ResolveRegexes, store_resolved
+from raftlog.node.core.coordinators.groups.offsets import CommitRequest, TopicOffset
+from raftlog.node.core.coordinators.groups.shard import GroupShard
+from raftlog.node.core.coordinators.regexes import compile_regex
+from raftlog.node.core.coordinators.shard import LATER, Instant, Outcome, TurnContext
+from raftlog.node.core.log.compaction import CompactionFilter
+from raftlog.node.core.log.key_map import KeyMap
+from raftlog.node.core.log.replay.latest_per_key import LatestPerKey
+from raftlog.node.core.log.transactions import AbortedTransaction
+from raftlog.node.core.metadata.entities import MetadataDelta, Partition, Topic
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.persistent import PersistentMap
 
 GROUP = "g"
 START_WALL_MS = 1_700_000_000_000

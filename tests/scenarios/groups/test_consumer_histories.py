@@ -11,13 +11,17 @@ from typing import Any
 import pytest
 from group_world import GROUP, Consumer, World, subscription, topic_id
 
-from raftlog.core.coordinators.groups.classic.group import ClassicGroup
-from raftlog.core.coordinators.groups.classic.requests import JoinReply, MemberIdentity
-from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup, ConsumerState, places_of
-from raftlog.core.coordinators.groups.consumer.records import partitions_of
-from raftlog.core.coordinators.groups.consumer.requests import HeartbeatReply
-from raftlog.errors import ErrorCode
-from raftlog.protocol.consumer_protocol import encode_assignment, read_assignment
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.consumer_protocol import encode_assignment, read_assignment
+from raftlog.node.core.coordinators.groups.classic.group import ClassicGroup
+from raftlog.node.core.coordinators.groups.classic.requests import JoinReply, MemberIdentity
+from raftlog.node.core.coordinators.groups.consumer.group import (
+    ConsumerGroup,
+    ConsumerState,
+    places_of,
+)
+from raftlog.node.core.coordinators.groups.consumer.records import partitions_of
+from raftlog.node.core.coordinators.groups.consumer.requests import HeartbeatReply
 from tests.seeds import seeds
 
 STEPS = 300

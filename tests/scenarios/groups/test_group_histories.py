@@ -11,9 +11,9 @@ from collections import defaultdict
 import pytest
 from group_world import GROUP, World, subscription
 
-from raftlog.core.coordinators.groups.classic.group import ClassicState
-from raftlog.core.coordinators.groups.classic.requests import JoinReply, MemberIdentity
-from raftlog.errors import ErrorCode
+from raftlog.base.errors import ErrorCode
+from raftlog.node.core.coordinators.groups.classic.group import ClassicState
+from raftlog.node.core.coordinators.groups.classic.requests import JoinReply, MemberIdentity
 from tests.seeds import seeds
 
 STEPS = 400

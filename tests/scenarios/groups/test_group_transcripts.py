@@ -13,16 +13,16 @@ from collections import Counter
 import pytest
 from group_world import GROUP, Client, World, subscription
 
-from raftlog.core.coordinators.groups.classic.group import ClassicGroup
-from raftlog.core.coordinators.groups.classic.requests import JoinReply, MemberIdentity
-from raftlog.core.coordinators.groups.codec import decode
-from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
-from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
-from raftlog.core.coordinators.groups.views import list_groups
-from raftlog.core.coordinators.steps import completed
-from raftlog.errors import ApiError, ErrorCode
-from raftlog.protocol.batches import decode_records
-from raftlog.protocol.consumer_protocol import encode_assignment, read_assignment
+from raftlog.base.errors import ApiError, ErrorCode
+from raftlog.base.protocol.batches import decode_records
+from raftlog.base.protocol.consumer_protocol import encode_assignment, read_assignment
+from raftlog.node.core.coordinators.groups.classic.group import ClassicGroup
+from raftlog.node.core.coordinators.groups.classic.requests import JoinReply, MemberIdentity
+from raftlog.node.core.coordinators.groups.codec import decode
+from raftlog.node.core.coordinators.groups.consumer.group import ConsumerGroup
+from raftlog.node.core.coordinators.groups.offsets import CommitRequest, TopicOffset
+from raftlog.node.core.coordinators.groups.views import list_groups
+from raftlog.node.core.coordinators.steps import completed
 
 TRANSCRIPTS = sorted(pathlib.Path(__file__).parent.glob("*.txt"))
 

@@ -6,18 +6,18 @@ import pytest
 from group_world import GROUP, World, image_of, subscription
 from msgspec.structs import replace
 
-from raftlog.core.coordinators.groups.classic.requests import MemberIdentity
-from raftlog.core.coordinators.groups.consumer.requests import HeartbeatReply
-from raftlog.core.coordinators.groups.members import LEAVE_EPOCH
-from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
-from raftlog.core.coordinators.groups.provisional import READ_MS
-from raftlog.core.coordinators.steps import completed
-from raftlog.core.metadata.first_epochs import PREFIX
-from raftlog.core.metadata.persistent import PersistentMap
-from raftlog.core.metadata.records import RESOURCE_TOPIC
-from raftlog.errors import ErrorCode
-from raftlog.ids import METADATA_TOPIC
-from raftlog.protocol.consumer_protocol import encode_assignment
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import METADATA_TOPIC
+from raftlog.base.protocol.consumer_protocol import encode_assignment
+from raftlog.node.core.coordinators.groups.classic.requests import MemberIdentity
+from raftlog.node.core.coordinators.groups.consumer.requests import HeartbeatReply
+from raftlog.node.core.coordinators.groups.members import LEAVE_EPOCH
+from raftlog.node.core.coordinators.groups.offsets import CommitRequest, TopicOffset
+from raftlog.node.core.coordinators.groups.provisional import READ_MS
+from raftlog.node.core.coordinators.steps import completed
+from raftlog.node.core.metadata.first_epochs import PREFIX
+from raftlog.node.core.metadata.persistent import PersistentMap
+from raftlog.node.core.metadata.records import RESOURCE_TOPIC
 
 EACH_PROTOCOL = pytest.mark.parametrize("protocol", ["classic", "consumer"])
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from group_world import World
 
-from raftlog.core.coordinators.groups.offsets import TopicOffset
-from raftlog.errors import ErrorCode
+from raftlog.base.errors import ErrorCode
+from raftlog.node.core.coordinators.groups.offsets import TopicOffset
 
 
 @pytest.mark.parametrize("is_told", [False, True], ids=["assigned", "revoking"])

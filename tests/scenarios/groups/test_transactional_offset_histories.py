@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 from group_world import GROUP, World
 
-from raftlog.core.coordinators.groups.codec import decode
-from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
-from raftlog.core.coordinators.groups.records import OffsetKey, OffsetValue
-from raftlog.errors import ErrorCode
-from raftlog.protocol.batches import BatchHeader, decode_batch, parse_header
-from raftlog.protocol.control_records import ControlType, control_type_of
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.batches import BatchHeader, decode_batch, parse_header
+from raftlog.base.protocol.control_records import ControlType, control_type_of
+from raftlog.node.core.coordinators.groups.codec import decode
+from raftlog.node.core.coordinators.groups.offsets import CommitRequest, TopicOffset
+from raftlog.node.core.coordinators.groups.records import OffsetKey, OffsetValue
 from tests.seeds import seeds
 
 STEPS = 300

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from raftlog.core.log.epochs import EpochCache
-from raftlog.core.replication.follower import FollowerState, truncation_offset
-from raftlog.core.replication.leader import IsrChange, LeaderState, check_leader_epoch
-from raftlog.errors import ApiError, ErrorCode, NotLeaderOrFollower, OffsetOutOfRange
+from raftlog.base.errors import ApiError, ErrorCode, NotLeaderOrFollower, OffsetOutOfRange
+from raftlog.node.core.log.epochs import EpochCache
+from raftlog.node.core.replication.follower import FollowerState, truncation_offset
+from raftlog.node.core.replication.leader import IsrChange, LeaderState, check_leader_epoch
 
 LAG_MS_MAX = 1000
 

@@ -12,8 +12,8 @@ import random
 import pytest
 from replication_model import LAG_MS_MAX, Cluster, FetchRequest, FetchResponse, Node
 
-from raftlog.core.replication.follower import FollowerState
-from raftlog.core.replication.leader import LeaderState
+from raftlog.node.core.replication.follower import FollowerState
+from raftlog.node.core.replication.leader import LeaderState
 
 SEEDS = 300
 SEEDS_TO_FIND_A_BUG_MAX = 6000

@@ -13,7 +13,7 @@ from collections.abc import Callable
 import pytest
 from replication_model import Cluster, FetchRequest, FetchResponse, Node
 
-from raftlog.core.replication.leader import IsrChange
+from raftlog.node.core.replication.leader import IsrChange
 
 TRANSCRIPTS = sorted(pathlib.Path(__file__).parent.glob("*.txt"))
 

@@ -13,16 +13,16 @@ from dataclasses import dataclass, field
 import pytest
 from transaction_world import START_WALL_MS, World
 
-from raftlog.core.coordinators.transactions.records import TransactionRecord
-from raftlog.core.coordinators.transactions.shard import WriteMarkers
-from raftlog.core.coordinators.transactions.transaction import EPOCH_MAX, Producer, Transaction
-from raftlog.errors import (
+from raftlog.base.errors import (
     ApiError,
     ConcurrentTransactions,
     InvalidTxnState,
     NotEnoughReplicas,
     ProducerFenced,
 )
+from raftlog.node.core.coordinators.transactions.records import TransactionRecord
+from raftlog.node.core.coordinators.transactions.shard import WriteMarkers
+from raftlog.node.core.coordinators.transactions.transaction import EPOCH_MAX, Producer, Transaction
 from tests.seeds import seeds
 
 STEPS = 600

@@ -7,14 +7,7 @@ from collections.abc import Callable
 import pytest
 from transaction_world import SETTINGS, START_WALL_MS, World, partition
 
-from raftlog.core.coordinators.transactions.records import TransactionRecord
-from raftlog.core.coordinators.transactions.transaction import (
-    EPOCH_MAX,
-    Producer,
-    State,
-    Transaction,
-)
-from raftlog.errors import (
+from raftlog.base.errors import (
     ApiError,
     ConcurrentTransactions,
     ErrorCode,
@@ -24,6 +17,13 @@ from raftlog.errors import (
     InvalidTxnState,
     ProducerFenced,
     TransactionalIdNotFound,
+)
+from raftlog.node.core.coordinators.transactions.records import TransactionRecord
+from raftlog.node.core.coordinators.transactions.transaction import (
+    EPOCH_MAX,
+    Producer,
+    State,
+    Transaction,
 )
 
 

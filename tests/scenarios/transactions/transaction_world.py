@@ -10,19 +10,19 @@ from typing import Any
 
 import msgspec
 
-from raftlog.config.node import Settings
-from raftlog.core.coordinators.shard import Instant, Outcome, TurnContext
-from raftlog.core.coordinators.transactions.records import TransactionRecord, decode, encode
-from raftlog.core.coordinators.transactions.shard import (
+from raftlog.base.config.node import Settings
+from raftlog.base.errors import ApiError, NotEnoughReplicas
+from raftlog.base.ids import ProducerId, TopicPartition
+from raftlog.node.core.coordinators.shard import Instant, Outcome, TurnContext
+from raftlog.node.core.coordinators.transactions.records import TransactionRecord, decode, encode
+from raftlog.node.core.coordinators.transactions.shard import (
     NEW_ID_NEEDED,
     TransactionShard,
     WriteMarkers,
 )
-from raftlog.core.coordinators.transactions.transaction import Producer, Transaction
-from raftlog.core.metadata.features import TRANSACTION_VERSION_FEATURE
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import ApiError, NotEnoughReplicas
-from raftlog.ids import ProducerId, TopicPartition
+from raftlog.node.core.coordinators.transactions.transaction import Producer, Transaction
+from raftlog.node.core.metadata.features import TRANSACTION_VERSION_FEATURE
+from raftlog.node.core.metadata.image import MetadataImage
 
 RETRY_PAUSE_MS = 1000
 START_WALL_MS = 1_700_000_000_000

@@ -13,11 +13,11 @@ import traceback
 import uuid
 from typing import Final, TypeAlias
 
-from raftlog.core.metadata.image import MetadataImage, Partition
-from raftlog.errors import ApiError
-from raftlog.ids import TopicPartition
-from raftlog.server.node import Node
-from raftlog.storage.log.log import Log
+from raftlog.base.errors import ApiError
+from raftlog.base.ids import TopicPartition
+from raftlog.node.core.metadata.image import MetadataImage, Partition
+from raftlog.node.server.node import Node
+from raftlog.node.storage.log.log import Log
 from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.metadata_events import check_histories
 from tests.simulation.cluster.records import Seen, committed_of, end_of, last_sequences

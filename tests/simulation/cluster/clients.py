@@ -11,13 +11,13 @@ import uuid
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
-from raftlog.core.metadata.records import RESOURCE_GROUP
-from raftlog.environment import Network
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
-from raftlog.network.peers import PeerConnection, PeerUnreachable
-from raftlog.protocol.batches import Record, decode_records, encode_batch
-from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.base.environment import Network
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Record, decode_records, encode_batch
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.core.metadata.records import RESOURCE_GROUP
+from raftlog.node.network.peers import PeerConnection, PeerUnreachable
 from tests.simulation.cluster.history import Recorder
 from tests.simulation.cluster.plans import Tempo
 

@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from raftlog.core import clock_votes
-from raftlog.core.clock_votes import ClockVotes
-from raftlog.server.clock.cluster_clock import ClusterClock
-from raftlog.server.clock.comparison import ClockComparison
-from raftlog.storage.segments.segment_files import SegmentFiles
+from raftlog.node.core import clock_votes
+from raftlog.node.core.clock_votes import ClockVotes
+from raftlog.node.server.clock.cluster_clock import ClusterClock
+from raftlog.node.server.clock.comparison import ClockComparison
+from raftlog.node.storage.segments.segment_files import SegmentFiles
 from tests.simulation.cluster.clock_runs import SCENES, run_scene
 from tests.simulation.cluster.planting import around, mutant
 from tests.simulation.cluster.simulate import Outcome

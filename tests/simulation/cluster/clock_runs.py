@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
-from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
-from raftlog.protocol.clocks import ClockReport
-from raftlog.storage.log.log import Log
+from raftlog.base.ids import GROUP_METADATA_TOPIC, TopicPartition
+from raftlog.base.protocol.clocks import ClockReport
+from raftlog.node.core.coordinators.groups.offsets import CommitRequest, TopicOffset
+from raftlog.node.storage.log.log import Log
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import clocks
 from tests.simulation.cluster.checkers import Watch

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from raftlog.server.node import Node
+from raftlog.node.server.node import Node
 from raftlog.testing.simulation.virtual_time import SIMULATION_EPOCH_MS
 from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.nemesis import JUMP_MS_MAX

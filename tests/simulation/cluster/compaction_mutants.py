@@ -6,16 +6,16 @@ import contextlib
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.replication.compaction_limits import CompactionLimits
-from raftlog.broker.replication.leader import fetch_service
-from raftlog.core.log.key_map import KeyMap
-from raftlog.core.log.producers import ProducerStates
-from raftlog.ids import TopicPartition
-from raftlog.protocol.record_keys import REMOVED
-from raftlog.storage.log.loading import Loader
-from raftlog.storage.reads import consumer_reads
-from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_files import CLEANED, SWAP
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.record_keys import REMOVED
+from raftlog.node.broker.replication.compaction_limits import CompactionLimits
+from raftlog.node.broker.replication.leader import fetch_service
+from raftlog.node.core.log.key_map import KeyMap
+from raftlog.node.core.log.producers import ProducerStates
+from raftlog.node.storage.log.loading import Loader
+from raftlog.node.storage.reads import consumer_reads
+from raftlog.node.storage.segments.segment import Segment
+from raftlog.node.storage.segments.segment_files import CLEANED, SWAP
 from tests.simulation.cluster.planting import around, mutant
 
 

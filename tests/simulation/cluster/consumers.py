@@ -10,9 +10,9 @@ import uuid
 from collections.abc import Sequence
 from typing import Any, Final
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import Client, Consumer, Gone
 from tests.simulation.cluster.groups import (
     HEARTBEAT_S,

@@ -14,8 +14,8 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.messages import Fields
+from raftlog.base.protocol.messages import Fields
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import LATEST, Admin, Client, Consumer, Gone, Producer
 from tests.simulation.cluster.consumers import ConsumerMember
 from tests.simulation.cluster.groups import Auditor, Member, Rejoin, fetch_offsets

@@ -9,9 +9,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.messages import Fields
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.messages import Fields
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster import share_workers
 from tests.simulation.cluster.clients import Client, Consumer, Producer
 from tests.simulation.cluster.groups import commit_offsets

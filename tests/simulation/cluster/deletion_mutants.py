@@ -9,18 +9,18 @@ from unittest import mock
 
 import msgspec
 
-from raftlog.broker.replication.follower.followed_partition import FollowedPartition
-from raftlog.broker.replication.leader.fetch_service import FetchService
-from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.partitions.read_types import FetchLimits
-from raftlog.broker.replication.replica_manager import ReplicaManager
-from raftlog.core.coordinators.groups.offsets import Offsets
-from raftlog.core.coordinators.groups.records import OffsetKey
-from raftlog.core.coordinators.groups.shard import GroupShard
-from raftlog.core.replication.leader import LeaderState
-from raftlog.ids import Offset
-from raftlog.storage.directories.directory import LogDirectory
-from raftlog.storage.log.log import Log
+from raftlog.base.ids import Offset
+from raftlog.node.broker.replication.follower.followed_partition import FollowedPartition
+from raftlog.node.broker.replication.leader.fetch_service import FetchService
+from raftlog.node.broker.replication.partitions.partition import Partition
+from raftlog.node.broker.replication.partitions.read_types import FetchLimits
+from raftlog.node.broker.replication.replica_manager import ReplicaManager
+from raftlog.node.core.coordinators.groups.offsets import Offsets
+from raftlog.node.core.coordinators.groups.records import OffsetKey
+from raftlog.node.core.coordinators.groups.shard import GroupShard
+from raftlog.node.core.replication.leader import LeaderState
+from raftlog.node.storage.directories.directory import LogDirectory
+from raftlog.node.storage.log.log import Log
 from tests.simulation.cluster.planting import around, mutant
 
 

@@ -21,14 +21,14 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final, NamedTuple
 
-from raftlog.core.metadata.image import Partition
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.messages import ApiKey, Fields
-from raftlog.server.node import Node
-from raftlog.storage.log.log import Log
-from raftlog.storage.segments.log_segments import OFFSET_MAX
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.core.metadata.image import Partition
+from raftlog.node.network.peers import PeerUnreachable
+from raftlog.node.server.node import Node
+from raftlog.node.storage.log.log import Log
+from raftlog.node.storage.segments.log_segments import OFFSET_MAX
 from tests.simulation.cluster.clients import EARLIEST, Client, Consumer, Gone, OutOfRange
 from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.fragile import FragileCluster, second_disk

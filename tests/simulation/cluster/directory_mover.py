@@ -11,7 +11,7 @@ import contextvars
 import random
 from typing import Final
 
-from raftlog.errors import ApiError
+from raftlog.base.errors import ApiError
 from raftlog.testing.simulation.virtual_time import OWNER
 from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.pausing import TOPIC as RARE

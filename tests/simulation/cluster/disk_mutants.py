@@ -6,11 +6,11 @@ import contextlib
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.core.controller import brokers
-from raftlog.errors import KafkaStorageError, StorageError
-from raftlog.storage.log.appending import Appended
-from raftlog.storage.log.log import Log
+from raftlog.base.errors import KafkaStorageError, StorageError
+from raftlog.node.broker.replication.partitions.partition import Partition
+from raftlog.node.core.controller import brokers
+from raftlog.node.storage.log.appending import Appended
+from raftlog.node.storage.log.log import Log
 from tests.simulation.cluster.planting import around, mutant
 
 

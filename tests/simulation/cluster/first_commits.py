@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from raftlog.errors import ErrorCode
+from raftlog.base.errors import ErrorCode
 from tests.simulation.cluster.clients import Client, Gone
 from tests.simulation.cluster.groups import commit_offsets, coordinator_of
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from raftlog.protocol.batches import EPOCH_END, HEADER_BYTES, parse_header
-from raftlog.storage.segments import segment, segment_checks
-from raftlog.storage.segments.indexes import AbortedIndex
-from raftlog.storage.side_files import flush_marks
+from raftlog.base.protocol.batches import EPOCH_END, HEADER_BYTES, parse_header
+from raftlog.node.storage.segments import segment, segment_checks
+from raftlog.node.storage.segments.indexes import AbortedIndex
+from raftlog.node.storage.side_files import flush_marks
 from tests.simulation.cluster.planting import around, mutant
 
 

@@ -11,12 +11,12 @@ from __future__ import annotations
 import copy
 import random
 
-from raftlog.protocol.control_records import encode_end_marker
-from raftlog.storage.log.appending import AppendOrigin
-from raftlog.storage.log.log import Log
-from raftlog.storage.side_files import flush_marks
+from raftlog.base.protocol.control_records import encode_end_marker
+from raftlog.node.storage.log.appending import AppendOrigin
+from raftlog.node.storage.log.log import Log
+from raftlog.node.storage.side_files import flush_marks
 from raftlog.testing.simulation.memory_files import MemoryFiles
-from tests.storage.storage_helpers import (
+from tests.node.storage.storage_helpers import (
     T0,
     append,
     batch,

@@ -14,18 +14,18 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from raftlog.broker.repair.history import SCRUB_FILE
-from raftlog.config.node import Settings
-from raftlog.core.metadata.features import MIN_ISR_CONFIG
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.environment import Environment
-from raftlog.errors import StorageError
-from raftlog.ids import TopicPartition
-from raftlog.network.connection_budget import ConnectionBudget
-from raftlog.quorum.membership import missing
-from raftlog.server.clock.saved_time import CLOCK_FILE
-from raftlog.server.node import Node
-from raftlog.storage.side_files.write_times import WRITE_TIMES_FILE
+from raftlog.base.config.node import Settings
+from raftlog.base.environment import Environment
+from raftlog.base.errors import StorageError
+from raftlog.base.ids import TopicPartition
+from raftlog.node.broker.repair.history import SCRUB_FILE
+from raftlog.node.core.metadata.features import MIN_ISR_CONFIG
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.network.connection_budget import ConnectionBudget
+from raftlog.node.quorum.membership import missing
+from raftlog.node.server.clock.saved_time import CLOCK_FILE
+from raftlog.node.server.node import Node
+from raftlog.node.storage.side_files.write_times import WRITE_TIMES_FILE
 from raftlog.testing.simulation.cluster import LOOK_EVERY_S, SimulatedCluster
 from tests.simulation.cluster.logged import BROKEN, DEAD_DISK
 from tests.simulation.cluster.windows import WindowsMounts

@@ -6,9 +6,9 @@ import asyncio
 from typing import Any, Final
 from unittest import mock
 
-from raftlog.broker.replication.disks import full_disk
-from raftlog.broker.replication.disks.full_disk import FullDisks
-from raftlog.environment import Space
+from raftlog.base.environment import Space
+from raftlog.node.broker.replication.disks import full_disk
+from raftlog.node.broker.replication.disks.full_disk import FullDisks
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.simulation.cluster.clients import Consumer, Producer
 from tests.simulation.cluster.overload_runs import NODES, VICTIM, OverloadRun

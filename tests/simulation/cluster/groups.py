@@ -10,9 +10,9 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import Client, Consumer, Gone
 
 Partition = tuple[str, int]

@@ -1,11 +1,11 @@
-"""Records what simulated clients did and saw, for `raftlog.chaos.checking.histories` to check."""
+"""Records what simulated clients did and saw, for ops/chaos/checking/histories.py to check."""
 
 from __future__ import annotations
 
 import asyncio
 from typing import Any, NamedTuple
 
-from raftlog.chaos.checking.histories import Operation
+from raftlog.ops.chaos.checking.histories import Operation
 
 
 class _Claim(NamedTuple):

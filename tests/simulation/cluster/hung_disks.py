@@ -10,8 +10,8 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
-from raftlog.errors import StorageError
-from raftlog.ids import TopicPartition
+from raftlog.base.errors import StorageError
+from raftlog.base.ids import TopicPartition
 from tests.simulation.cluster.fragile import FragileCluster
 
 LOOK_EVERY_S: Final = 0.1

@@ -6,13 +6,13 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.links.probes import Prober
-from raftlog.broker.replication.follower.followed_leaders import FollowedLeaders
-from raftlog.controller.fencing import Fencing
-from raftlog.core.controller.judge import Judge
-from raftlog.core.replication.leader import LeaderState
-from raftlog.core.replication.links import BrokerLinks, Link
-from raftlog.server.dispatch.isolation import StaleLookups
+from raftlog.node.broker.links.probes import Prober
+from raftlog.node.broker.replication.follower.followed_leaders import FollowedLeaders
+from raftlog.node.controller.fencing import Fencing
+from raftlog.node.core.controller.judge import Judge
+from raftlog.node.core.replication.leader import LeaderState
+from raftlog.node.core.replication.links import BrokerLinks, Link
+from raftlog.node.server.dispatch.isolation import StaleLookups
 from tests.simulation.cluster import link_scenes as scenes
 from tests.simulation.cluster.link_runs import run_breakage
 from tests.simulation.cluster.planting import around, mutant
@@ -49,7 +49,7 @@ def isolated_broker_keeps_clients() -> Any:
 
 @mutant("a leader waits long for a follower outside the ISR", own_run=scenes.JoinerLost.of_seed)
 def lost_joiner_awaited() -> Any:
-    return mock.patch("raftlog.core.replication.leader.JOIN_WAIT_MS_MIN", 30_000)
+    return mock.patch("raftlog.node.core.replication.leader.JOIN_WAIT_MS_MIN", 30_000)
 
 
 @mutant("a controller that nobody reaches fences all", own_run=_breaking("controllers:ac,bc"))

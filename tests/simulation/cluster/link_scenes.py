@@ -9,12 +9,12 @@ from functools import partial
 from typing import Any, Final
 from unittest import mock
 
-from raftlog.core.metadata.features import PROBES_FEATURE
-from raftlog.core.replication.leader import LeaderState
-from raftlog.errors import ErrorCode
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey
-from raftlog.server.broker_role import BrokerRole
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.core.metadata.features import PROBES_FEATURE
+from raftlog.node.core.replication.leader import LeaderState
+from raftlog.node.server.broker_role import BrokerRole
 from raftlog.testing.simulation.simulated_network import LinkQuality, SimulatedNetwork
 from tests.simulation.cluster import hung_disks
 from tests.simulation.cluster.checkers import Watch

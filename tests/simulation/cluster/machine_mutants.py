@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from raftlog.core.metadata.entities import Broker
-from raftlog.core.replication.leader import LeaderState
+from raftlog.node.core.metadata.entities import Broker
+from raftlog.node.core.replication.leader import LeaderState
 from tests.simulation.cluster.planting import mutant
 
 

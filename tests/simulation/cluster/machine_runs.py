@@ -10,7 +10,7 @@ import contextlib
 import random
 from typing import Final
 
-from raftlog.ids import TopicPartition
+from raftlog.base.ids import TopicPartition
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
 from tests.simulation.cluster.checkers import Watch

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftlog.core.metadata.events import Change
+from raftlog.node.core.metadata.events import Change
 from tests.simulation.cluster.planting import around, mutant
 
 

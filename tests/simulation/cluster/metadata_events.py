@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.protocol.history import EARLIEST, ClusterEvent
-from raftlog.server.node import Node
+from raftlog.base.protocol.history import EARLIEST, ClusterEvent
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.server.node import Node
 
 CHECKER = "history"
 

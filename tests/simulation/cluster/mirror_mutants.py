@@ -8,11 +8,11 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.replication.partitions import partition
-from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.broker.replication.replica_manager import ReplicaManager
-from raftlog.core.log.intake import Intake
-from raftlog.protocol.batches import iterate_headers
+from raftlog.base.protocol.batches import iterate_headers
+from raftlog.node.broker.replication.partitions import partition
+from raftlog.node.broker.replication.partitions.partition import Partition
+from raftlog.node.broker.replication.replica_manager import ReplicaManager
+from raftlog.node.core.log.intake import Intake
 from tests.simulation.cluster import mirror_runs
 from tests.simulation.cluster.planting import around, mutant
 

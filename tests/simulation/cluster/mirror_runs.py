@@ -16,9 +16,8 @@ from typing import Any, Final
 
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.batches import (
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.batches import (
     BatchHeader,
     Compression,
     Record,
@@ -26,7 +25,8 @@ from raftlog.protocol.batches import (
     encode_batch,
     parse_header,
 )
-from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.network.peers import PeerUnreachable
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.clients import LATEST, Admin, Client, Gone

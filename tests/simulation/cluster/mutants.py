@@ -14,45 +14,45 @@ from unittest import mock
 
 import msgspec
 
-from raftlog.broker.cluster.lifecycle import BrokerLifecycle
-from raftlog.broker.coordinators.loader import LogLoader
-from raftlog.broker.coordinators.log import CoordinatorLog
-from raftlog.broker.coordinators.partition import _answer
-from raftlog.broker.coordinators.runtime import CoordinatorRuntime
-from raftlog.broker.replication.follower.leader_fetcher import LeaderFetcher
-from raftlog.broker.replication.leader.in_sync_fetches import InSyncFetches
-from raftlog.broker.replication.partitions.partition import Change, Partition
-from raftlog.broker.replication.replica_manager import ReplicaManager
-from raftlog.broker.replication.roles import ReplicaRoles
-from raftlog.controller.controller import Controller
-from raftlog.core.controller import brokers, elections, partitions, producers
-from raftlog.core.controller.assignments import Assignment
-from raftlog.core.coordinators.groups.classic.group import ClassicGroup
-from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
-from raftlog.core.coordinators.groups.consumer.reconciliation import Reconciliation
-from raftlog.core.coordinators.shard import LATER
-from raftlog.core.decision import Decision
-from raftlog.core.log.producers import ProducerStates
-from raftlog.core.log.unknown_producers import UnknownProducers
-from raftlog.core.metadata import records as r
-from raftlog.core.metadata import replay
-from raftlog.core.metadata.configs import BrokerConfigs
-from raftlog.core.replication.follower import FollowerState
-from raftlog.core.replication.leader import LeaderState
-from raftlog.errors import ApiError, OffsetOutOfRange, OutOfOrderSequenceNumber
-from raftlog.ids import NO_NODE
-from raftlog.protocol.batches import BatchHeader
-from raftlog.quorum.applying import Applier
-from raftlog.quorum.disk.journal import Journal
-from raftlog.quorum.disk.state_file import STATE_FILE
-from raftlog.quorum.engine.guards import Guards
-from raftlog.quorum.states import CommittedBatch
-from raftlog.quorum.voter import Voter
-from raftlog.storage.log import loading
-from raftlog.storage.log.log import Log
-from raftlog.storage.log.producer_snapshots import ProducerSnapshots
-from raftlog.storage.segments import segment
-from raftlog.storage.segments.scanning import Scan
+from raftlog.base.errors import ApiError, OffsetOutOfRange, OutOfOrderSequenceNumber
+from raftlog.base.ids import NO_NODE
+from raftlog.base.protocol.batches import BatchHeader
+from raftlog.node.broker.cluster.lifecycle import BrokerLifecycle
+from raftlog.node.broker.coordinators.loader import LogLoader
+from raftlog.node.broker.coordinators.log import CoordinatorLog
+from raftlog.node.broker.coordinators.partition import _answer
+from raftlog.node.broker.coordinators.runtime import CoordinatorRuntime
+from raftlog.node.broker.replication.follower.leader_fetcher import LeaderFetcher
+from raftlog.node.broker.replication.leader.in_sync_fetches import InSyncFetches
+from raftlog.node.broker.replication.partitions.partition import Change, Partition
+from raftlog.node.broker.replication.replica_manager import ReplicaManager
+from raftlog.node.broker.replication.roles import ReplicaRoles
+from raftlog.node.controller.controller import Controller
+from raftlog.node.core.controller import brokers, elections, partitions, producers
+from raftlog.node.core.controller.assignments import Assignment
+from raftlog.node.core.coordinators.groups.classic.group import ClassicGroup
+from raftlog.node.core.coordinators.groups.consumer.group import ConsumerGroup
+from raftlog.node.core.coordinators.groups.consumer.reconciliation import Reconciliation
+from raftlog.node.core.coordinators.shard import LATER
+from raftlog.node.core.decision import Decision
+from raftlog.node.core.log.producers import ProducerStates
+from raftlog.node.core.log.unknown_producers import UnknownProducers
+from raftlog.node.core.metadata import records as r
+from raftlog.node.core.metadata import replay
+from raftlog.node.core.metadata.configs import BrokerConfigs
+from raftlog.node.core.replication.follower import FollowerState
+from raftlog.node.core.replication.leader import LeaderState
+from raftlog.node.quorum.applying import Applier
+from raftlog.node.quorum.disk.journal import Journal
+from raftlog.node.quorum.disk.state_file import STATE_FILE
+from raftlog.node.quorum.engine.guards import Guards
+from raftlog.node.quorum.states import CommittedBatch
+from raftlog.node.quorum.voter import Voter
+from raftlog.node.storage.log import loading
+from raftlog.node.storage.log.log import Log
+from raftlog.node.storage.log.producer_snapshots import ProducerSnapshots
+from raftlog.node.storage.segments import segment
+from raftlog.node.storage.segments.scanning import Scan
 from raftlog.testing.simulation.shrink import checkers_of
 from tests.simulation.cluster import (
     clock_mutants,  # noqa: F401 - registers its own bugs
@@ -247,12 +247,12 @@ def follower_fetches_before_fsync() -> Any:
 
 @mutant("a start after a power cut does not replay the journal", needs_durability=True)
 def journal_is_not_replayed() -> Any:
-    return mock.patch("raftlog.storage.journal.replay.restore_segment", mock.AsyncMock())
+    return mock.patch("raftlog.node.storage.journal.replay.restore_segment", mock.AsyncMock())
 
 
 @mutant("a half of the journal is reused before its segments are on disk", needs_durability=True)
 def journal_is_reused_early() -> Any:
-    return mock.patch("raftlog.storage.journal.writer._sync_segments", mock.AsyncMock())
+    return mock.patch("raftlog.node.storage.journal.writer._sync_segments", mock.AsyncMock())
 
 
 @mutant("consumers read above the high watermark")
@@ -363,7 +363,7 @@ def fetch_without_divergence() -> Any:
 @mutant("fetches are served whatever their leader epoch")
 def fetch_without_leader_epoch_check() -> Any:
     return mock.patch(
-        "raftlog.broker.replication.partitions.partition.check_leader_epoch",
+        "raftlog.node.broker.replication.partitions.partition.check_leader_epoch",
         lambda _requested, _current: None,
     )
 

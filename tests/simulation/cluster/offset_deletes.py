@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import Client, Gone
 from tests.simulation.cluster.groups import (
     OFFSETS_TOPIC,

@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.replication.disks.fence_requests import FenceRequests
-from raftlog.controller import fencing
-from raftlog.core.controller import brokers, elections, judge
-from raftlog.core.controller.judge import Judge
-from raftlog.core.controller.patience import Patience
-from raftlog.core.replication.disks import DiskProgress
-from raftlog.core.replication.leader import LeaderState
-from raftlog.network import connection_budget
-from raftlog.network.connection import ServerConnection
-from raftlog.network.connection_budget import ConnectionBudget
-from raftlog.network.memory_budget import Account
+from raftlog.node.broker.replication.disks.fence_requests import FenceRequests
+from raftlog.node.controller import fencing
+from raftlog.node.core.controller import brokers, elections, judge
+from raftlog.node.core.controller.judge import Judge
+from raftlog.node.core.controller.patience import Patience
+from raftlog.node.core.replication.disks import DiskProgress
+from raftlog.node.core.replication.leader import LeaderState
+from raftlog.node.network import connection_budget
+from raftlog.node.network.connection import ServerConnection
+from raftlog.node.network.connection_budget import ConnectionBudget
+from raftlog.node.network.memory_budget import Account
 from tests.simulation.cluster.overload_runs import (
     CrowdedRun,
     FloodedRun,

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Final
 from unittest import mock
 
-from raftlog.core.controller.judge import Judge
+from raftlog.node.core.controller.judge import Judge
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import hung_disks
 from tests.simulation.cluster.checkers import Watch

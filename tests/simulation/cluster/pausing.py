@@ -17,13 +17,13 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from raftlog.chaos.checking.histories import Operation
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
-from raftlog.network.peers import PeerConnection, PeerUnreachable
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey, Fields
-from raftlog.storage.log.log import Log
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.network.peers import PeerConnection, PeerUnreachable
+from raftlog.node.storage.log.log import Log
+from raftlog.ops.chaos.checking.histories import Operation
 from tests.simulation.cluster.clients import (
     EARLIEST,
     REQUEST_MS_MAX,

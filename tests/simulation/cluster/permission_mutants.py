@@ -6,9 +6,9 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from raftlog.core.security.authorizer import Authorizer
-from raftlog.server.apis.fetch import FetchHandlers
-from raftlog.server.authorization.access import Access
+from raftlog.node.core.security.authorizer import Authorizer
+from raftlog.node.server.apis.fetch import FetchHandlers
+from raftlog.node.server.authorization.access import Access
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.planting import mutant as planted
 
@@ -27,7 +27,7 @@ def decisions_outlive_acls() -> Any:
 
 @mutant("everybody may write")
 def produce_without_permission() -> Any:
-    return mock.patch("raftlog.server.apis.produce._check_access", lambda *_: None)
+    return mock.patch("raftlog.node.server.apis.produce._check_access", lambda *_: None)
 
 
 @mutant("a fetch session is checked only when it begins")
@@ -44,4 +44,4 @@ def fetch_sessions_keep_permission() -> Any:
 
 @mutant("Metadata lists topics that the user may not see")
 def metadata_lists_all_topics() -> Any:
-    return mock.patch("raftlog.server.authorization.guards._describes", lambda *_, **__: True)
+    return mock.patch("raftlog.node.server.authorization.guards._describes", lambda *_, **__: True)

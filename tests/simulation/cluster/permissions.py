@@ -12,13 +12,13 @@ import asyncio
 import math
 from typing import Any, Final
 
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.acls import Operation, PatternType, Permission, ResourceType
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.principals import Principal
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.acls import Operation, PatternType, Permission, ResourceType
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.principals import Principal
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import Client, Gone
 from tests.simulation.cluster.fragile import FragileCluster
 

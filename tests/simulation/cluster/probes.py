@@ -6,9 +6,9 @@ import asyncio
 import random
 from typing import Any, Final
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerConnection, PeerUnreachable
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.network.peers import PeerConnection, PeerUnreachable
 from tests.simulation.cluster.fragile import FragileCluster
 from tests.simulation.cluster.history import Recorder
 

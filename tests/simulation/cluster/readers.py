@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.batches import iterate_batches, verify
-from raftlog.protocol.compression import Compression
-from raftlog.protocol.messages import Fields
+from raftlog.base.protocol.batches import iterate_batches, verify
+from raftlog.base.protocol.compression import Compression
+from raftlog.base.protocol.messages import Fields
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import Consumer, Gone
 
 STAMPED: Final = "stamped"

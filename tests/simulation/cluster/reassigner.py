@@ -10,8 +10,8 @@ import asyncio
 import contextlib
 from typing import Any, Final
 
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import TopicPartition
 from tests.simulation.cluster.checkers import Moves
 from tests.simulation.cluster.clients import Admin, Gone
 from tests.simulation.cluster.fragile import FragileCluster

@@ -7,8 +7,8 @@ import dataclasses
 from contextlib import suppress
 from typing import Any, Final
 
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.network.peers import PeerUnreachable
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.clients import Admin, Client, Gone, Producer

@@ -9,8 +9,8 @@ from aiokafka.consumer.fetcher import READ_COMMITTED, PartitionRecords
 from aiokafka.errors import CorruptRecordException
 from aiokafka.record.memory_records import MemoryRecords
 
-from raftlog.errors import CorruptMessage
-from raftlog.ids import TopicPartition
+from raftlog.base.errors import CorruptMessage
+from raftlog.base.ids import TopicPartition
 
 HEADER_BYTES = 61
 CONTROL = 0x20  # An attribute of a batch.

@@ -6,9 +6,9 @@ import asyncio
 from typing import Any, Final
 from unittest import mock
 
-from raftlog.core.coordinators.groups.records import OffsetValue
-from raftlog.errors import ErrorCode
-from raftlog.ids import GROUP_METADATA_TOPIC
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import GROUP_METADATA_TOPIC
+from raftlog.node.core.coordinators.groups.records import OffsetValue
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster.checkers import Watch
 from tests.simulation.cluster.clients import Admin

@@ -16,11 +16,11 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from raftlog.core.coordinators.share.records import SharePartition
-from raftlog.errors import ApiError, ErrorCode
-from raftlog.network.peers import PeerConnection, PeerUnreachable
-from raftlog.protocol.batches import decode_records
-from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.base.errors import ApiError, ErrorCode
+from raftlog.base.protocol.batches import decode_records
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.core.coordinators.share.records import SharePartition
+from raftlog.node.network.peers import PeerConnection, PeerUnreachable
 from tests.simulation.cluster.clients import Admin, Client, Consumer, Gone, Producer
 from tests.simulation.cluster.fragile import FragileCluster
 

@@ -6,10 +6,10 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.replication.log_reports import LogReports
-from raftlog.core.controller import elections
-from raftlog.core.replication.leader import LeaderState
-from raftlog.storage.log.log import Log
+from raftlog.node.broker.replication.log_reports import LogReports
+from raftlog.node.core.controller import elections
+from raftlog.node.core.replication.leader import LeaderState
+from raftlog.node.storage.log.log import Log
 from tests.simulation.cluster.planting import around, mutant
 from tests.simulation.cluster.shared_disk_runs import (
     run_scene,

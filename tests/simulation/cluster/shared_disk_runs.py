@@ -13,10 +13,10 @@ from dataclasses import replace
 from typing import Any, Final
 from unittest import mock
 
-from raftlog.broker.cluster.controller_channel import ControllerChannel
-from raftlog.core.metadata.entities import Partition
-from raftlog.ids import TopicPartition
-from raftlog.protocol.apis import ApiKey
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.node.broker.cluster.controller_channel import ControllerChannel
+from raftlog.node.core.metadata.entities import Partition
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.schedule import Fault
 from tests.simulation.cluster.checkers import Watch

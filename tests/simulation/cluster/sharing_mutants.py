@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.sharing.leader import SharePartitionLeader
-from raftlog.core.sharing import records_in_flight
-from raftlog.core.sharing.records_in_flight import (
+from raftlog.node.broker.sharing.leader import SharePartitionLeader
+from raftlog.node.core.sharing import records_in_flight
+from raftlog.node.core.sharing.records_in_flight import (
     Acknowledgement,
     Backoff,
     Delivery,

@@ -6,14 +6,14 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.replication.partitions.hosted import HostedPartitions
-from raftlog.controller.fencing import Fencing
-from raftlog.core.controller import judge, pace
-from raftlog.core.controller.judge import Judge
-from raftlog.core.metadata.entities import Fault
-from raftlog.core.overload import Overload
-from raftlog.core.replication.leader import LeaderState
-from raftlog.quorum.quorum import Quorum
+from raftlog.node.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.node.controller.fencing import Fencing
+from raftlog.node.core.controller import judge, pace
+from raftlog.node.core.controller.judge import Judge
+from raftlog.node.core.metadata.entities import Fault
+from raftlog.node.core.overload import Overload
+from raftlog.node.core.replication.leader import LeaderState
+from raftlog.node.quorum.quorum import Quorum
 from tests.simulation.cluster import sick_scenes as scenes
 from tests.simulation.cluster.planting import around, mutant
 

@@ -19,8 +19,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 from unittest import mock
 
-from raftlog.core.controller.judge import Judge, Verdict
-from raftlog.environment import Space
+from raftlog.base.environment import Space
+from raftlog.node.core.controller.judge import Judge, Verdict
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.simulated_network import LinkQuality
 from tests.simulation.cluster import hung_disks

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 from unittest import mock
 
-from raftlog.chaos.checking.histories import Verdict, check
-from raftlog.errors import ApiError, CorruptMessage
-from raftlog.ids import TopicPartition
-from raftlog.network.connection import RequestContext
+from raftlog.base.errors import ApiError, CorruptMessage
+from raftlog.base.ids import TopicPartition
+from raftlog.node.network.connection import RequestContext
+from raftlog.ops.chaos.checking.histories import Verdict, check
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import rack_of
 from raftlog.testing.simulation.shrink import Shrunk

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.coordinators.loader import LogLoader
-from raftlog.broker.coordinators.standby import Standby
-from raftlog.broker.replication.committed import CommittedLog
-from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.core.coordinators.groups.classic.group import ClassicGroup
+from raftlog.node.broker.coordinators.loader import LogLoader
+from raftlog.node.broker.coordinators.standby import Standby
+from raftlog.node.broker.replication.committed import CommittedLog
+from raftlog.node.broker.replication.partitions.partition import Partition
+from raftlog.node.core.coordinators.groups.classic.group import ClassicGroup
 from tests.simulation.cluster.planting import around, mutant
 
 

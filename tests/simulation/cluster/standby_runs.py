@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 
-from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
-from raftlog.core.coordinators.keys import partition_of
-from raftlog.ids import GROUP_METADATA_TOPIC
+from raftlog.base.ids import GROUP_METADATA_TOPIC
+from raftlog.node.core.coordinators.groups.offsets import CommitRequest, TopicOffset
+from raftlog.node.core.coordinators.keys import partition_of
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import LOOK_EVERY_S
 from tests.simulation.cluster import standbys

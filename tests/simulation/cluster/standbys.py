@@ -15,16 +15,16 @@ from typing import Any, Final
 from aiokafka.record.memory_records import MemoryRecords
 from msgspec.structs import replace
 
-from raftlog.broker.coordinators.loader import Replayed
-from raftlog.broker.coordinators.standby import Standby
-from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.core.coordinators.groups.consumer.group import ConsumerGroup
-from raftlog.core.coordinators.groups.shard import GroupShard
-from raftlog.core.coordinators.share.batches import combined
-from raftlog.core.coordinators.tenants import TENANTS
-from raftlog.core.coordinators.transactions.shard import TransactionShard
-from raftlog.errors import StorageError
-from raftlog.storage.segments.scanning import batches_between
+from raftlog.base.errors import StorageError
+from raftlog.node.broker.coordinators.loader import Replayed
+from raftlog.node.broker.coordinators.standby import Standby
+from raftlog.node.broker.replication.partitions.partition import Partition
+from raftlog.node.core.coordinators.groups.consumer.group import ConsumerGroup
+from raftlog.node.core.coordinators.groups.shard import GroupShard
+from raftlog.node.core.coordinators.share.batches import combined
+from raftlog.node.core.coordinators.tenants import TENANTS
+from raftlog.node.core.coordinators.transactions.shard import TransactionShard
+from raftlog.node.storage.segments.scanning import batches_between
 from raftlog.testing.simulation.cluster import LOOK_EVERY_S, SimulatedCluster
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.records import ABORT

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from raftlog.network.peers import PeerUnreachable
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import Consumer, Gone
 from tests.simulation.cluster.records import seen_in
 from tests.simulation.cluster.tables import TOPIC

@@ -13,12 +13,12 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.compression import Compression
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.compression import Compression
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import LATEST, Client, Gone, Producer, Refused
 from tests.simulation.cluster.configs import SET, TOPIC_RESOURCE
 from tests.simulation.cluster.records import Seen, committed_in

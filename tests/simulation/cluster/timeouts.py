@@ -7,8 +7,8 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from raftlog.broker.coordinators.transactions import TransactionCoordinators
-from raftlog.core.coordinators.transactions.shard import TransactionShard
+from raftlog.node.broker.coordinators.transactions import TransactionCoordinators
+from raftlog.node.core.coordinators.transactions.shard import TransactionShard
 from tests.simulation.cluster.plans import DRIFT_MAX
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.transactional import TIMEOUT_MS

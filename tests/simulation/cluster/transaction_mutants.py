@@ -11,26 +11,26 @@ from unittest import mock
 
 import msgspec
 
-from raftlog.broker.coordinators.log import CoordinatorLog
-from raftlog.broker.coordinators.partition import _answer
-from raftlog.broker.transactions import markers
-from raftlog.broker.transactions.marker_writer import MarkerWriter
-from raftlog.broker.transactions.verification import TransactionVerifier
-from raftlog.core.coordinators.groups.offsets import Offsets
-from raftlog.core.coordinators.groups.pending import PendingOffsets
-from raftlog.core.coordinators.shard import LATER
-from raftlog.core.coordinators.transactions import shard as shards
-from raftlog.core.coordinators.transactions.records import TransactionRecord
-from raftlog.core.coordinators.transactions.shard import TransactionShard
-from raftlog.core.coordinators.transactions.transaction import State, Transaction
-from raftlog.core.log.compaction import CompactionFilter
-from raftlog.core.log.producers import ProducerStates
-from raftlog.core.log.transaction_tracker import TransactionTracker
-from raftlog.core.log.transactions import OpenTransactions
-from raftlog.errors import ApiError, ErrorCode
-from raftlog.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TopicPartition
-from raftlog.protocol.partial_batches import without_records
-from raftlog.storage.segments.log_segments import LogSegments
+from raftlog.base.errors import ApiError, ErrorCode
+from raftlog.base.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC, TopicPartition
+from raftlog.base.protocol.partial_batches import without_records
+from raftlog.node.broker.coordinators.log import CoordinatorLog
+from raftlog.node.broker.coordinators.partition import _answer
+from raftlog.node.broker.transactions import markers
+from raftlog.node.broker.transactions.marker_writer import MarkerWriter
+from raftlog.node.broker.transactions.verification import TransactionVerifier
+from raftlog.node.core.coordinators.groups.offsets import Offsets
+from raftlog.node.core.coordinators.groups.pending import PendingOffsets
+from raftlog.node.core.coordinators.shard import LATER
+from raftlog.node.core.coordinators.transactions import shard as shards
+from raftlog.node.core.coordinators.transactions.records import TransactionRecord
+from raftlog.node.core.coordinators.transactions.shard import TransactionShard
+from raftlog.node.core.coordinators.transactions.transaction import State, Transaction
+from raftlog.node.core.log.compaction import CompactionFilter
+from raftlog.node.core.log.producers import ProducerStates
+from raftlog.node.core.log.transaction_tracker import TransactionTracker
+from raftlog.node.core.log.transactions import OpenTransactions
+from raftlog.node.storage.segments.log_segments import LogSegments
 from tests.simulation.cluster.planting import around
 from tests.simulation.cluster.planting import mutant as planted
 

@@ -10,10 +10,10 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import GIVE_UP_MS, Client, Gone
 from tests.simulation.cluster.groups import Partition, by_topic, coordinator_of
 

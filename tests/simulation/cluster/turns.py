@@ -14,13 +14,13 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 from unittest import mock
 
-from raftlog import slices
-from raftlog.broker.replication import roles
-from raftlog.broker.replication.roles import ReplicaRoles
-from raftlog.core.coordinators.groups.shard import GroupShard
-from raftlog.core.metadata import replay
-from raftlog.core.metadata.replay import Replay
-from raftlog.quorum import quorum
+from raftlog.base import slices
+from raftlog.node.broker.replication import roles
+from raftlog.node.broker.replication.roles import ReplicaRoles
+from raftlog.node.core.coordinators.groups.shard import GroupShard
+from raftlog.node.core.metadata import replay
+from raftlog.node.core.metadata.replay import Replay
+from raftlog.node.quorum import quorum
 from raftlog.testing.simulation.virtual_time import VirtualTimeLoop
 from tests.simulation.cluster.planting import around
 

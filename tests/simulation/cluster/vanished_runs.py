@@ -11,10 +11,10 @@ from functools import partial
 from typing import Any, Final
 from unittest import mock
 
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.messages import ApiKey, Fields
-from raftlog.server.apis import vanished_brokers
-from raftlog.server.apis.vanished_brokers import VanishedBrokers
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.network.peers import PeerConnection
+from raftlog.node.server.apis import vanished_brokers
+from raftlog.node.server.apis.vanished_brokers import VanishedBrokers
 from tests.simulation.cluster import default_clients as clients
 from tests.simulation.cluster.link_runs import PAUSE_S_MAX, DefaultRun
 from tests.simulation.cluster.planting import mutant

@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
-from raftlog.environment import Buffer, File
-from raftlog.errors import StorageError
-from raftlog.system import windows_paths
+from raftlog.base.environment import Buffer, File
+from raftlog.base.errors import StorageError
+from raftlog.base.system import windows_paths
 from raftlog.testing.simulation.memory_files import MemoryFile, _Inode
 from tests.simulation.cluster.disks import CaselessMounts
 

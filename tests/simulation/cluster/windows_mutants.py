@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from raftlog.storage.directories.deferred_renames import DeferredRenames
-from raftlog.storage.log.log import Log
-from raftlog.system import windows_paths
+from raftlog.base.system import windows_paths
+from raftlog.node.storage.directories.deferred_renames import DeferredRenames
+from raftlog.node.storage.log.log import Log
 from tests.simulation.cluster.planting import mutant
 
 

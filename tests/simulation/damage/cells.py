@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from raftlog.errors import StorageError
-from raftlog.protocol.batches import iterate_headers
+from raftlog.base.errors import StorageError
+from raftlog.base.protocol.batches import iterate_headers
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.simulation.damage.lived import COMPACTED, PLAIN, Disk
 

@@ -14,17 +14,17 @@ from dataclasses import dataclass
 from typing import Final
 from unittest import mock
 
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.core.log.producers import EndMarker
-from raftlog.errors import RecordsDamaged
-from raftlog.ids import TopicPartition
-from raftlog.network.peers import PeerConnection
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
-from raftlog.protocol.scrub_report import ScrubReport
-from raftlog.storage.log.log import Log
-from raftlog.storage.reads import timestamps
-from raftlog.storage.side_files import flush_marks
+from raftlog.base.errors import RecordsDamaged
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, encode_batch, iterate_batches, iterate_records
+from raftlog.base.protocol.scrub_report import ScrubReport
+from raftlog.node.broker.repair.scrubber import Selection
+from raftlog.node.core.log.producers import EndMarker
+from raftlog.node.network.peers import PeerConnection
+from raftlog.node.storage.log.log import Log
+from raftlog.node.storage.reads import timestamps
+from raftlog.node.storage.side_files import flush_marks
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from raftlog.testing.simulation.memory_files import MemoryFiles

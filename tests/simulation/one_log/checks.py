@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from raftlog.errors import RaftlogError, RecordsDamaged
-from raftlog.storage.reads.consumer_reads import read_records
+from raftlog.base.errors import RaftlogError, RecordsDamaged
+from raftlog.node.storage.reads.consumer_reads import read_records
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import logged
 from tests.simulation.one_log import histories

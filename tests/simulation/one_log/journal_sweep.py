@@ -19,16 +19,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from raftlog.environment import Environment, JournalPlan
-from raftlog.errors import KafkaStorageError, StorageError
-from raftlog.ids import TopicPartition
-from raftlog.protocol.batches import decode_batch, iterate_batches
-from raftlog.storage.log.log import Log
-from raftlog.storage.log.segment_replacement import Replacement, SegmentReplacer, no_copies
-from raftlog.storage.manager import LogManager
-from raftlog.storage.reads import zero_copy
+from raftlog.base.environment import Environment, JournalPlan
+from raftlog.base.errors import KafkaStorageError, StorageError
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import decode_batch, iterate_batches
+from raftlog.node.storage.log.log import Log
+from raftlog.node.storage.log.segment_replacement import Replacement, SegmentReplacer, no_copies
+from raftlog.node.storage.manager import LogManager
+from raftlog.node.storage.reads import zero_copy
 from raftlog.testing.simulation.memory_files import MemoryFiles
-from tests.storage.storage_helpers import (
+from tests.node.storage.storage_helpers import (
     NAME,
     T0,
     TOPIC_ID,

@@ -12,20 +12,20 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.broker.repair.service import RepairService
-from raftlog.broker.replication.replica_manager import ReplicaManager
-from raftlog.broker.replication.replica_reads import ReplicaRead
-from raftlog.core.metadata.features import LOG_REPORTS_FEATURE, REPAIR_FEATURE
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.core.metadata.records import RecordFeature, RegisterBrokerRecord
-from raftlog.environment import Environment
-from raftlog.errors import ErrorCode
-from raftlog.ids import NO_NODE, NO_UUID, TopicPartition
-from raftlog.storage.manager import LogManager
+from raftlog.base.environment import Environment
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import NO_NODE, NO_UUID, TopicPartition
+from raftlog.node.broker.repair.scrubber import Selection
+from raftlog.node.broker.repair.service import RepairService
+from raftlog.node.broker.replication.replica_manager import ReplicaManager
+from raftlog.node.broker.replication.replica_reads import ReplicaRead
+from raftlog.node.core.metadata.features import LOG_REPORTS_FEATURE, REPAIR_FEATURE
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.records import RecordFeature, RegisterBrokerRecord
+from raftlog.node.storage.manager import LogManager
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from raftlog.testing.simulation.virtual_time import SIMULATION_EPOCH_MS, VirtualClock
-from tests.broker.replica_harness import CLUSTER_ID, Controller, settings_of
+from tests.node.broker.replica_harness import CLUSTER_ID, Controller, settings_of
 from tests.simulation.one_log.ledger import Batch, Ledger
 
 OWN_ID: Final = 1

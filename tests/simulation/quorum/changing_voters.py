@@ -16,12 +16,12 @@ from faults import draw_conditions, slow_link
 from histories import HEALING_S_MAX, History, named
 from world import ELECTION_MS, Node, member
 
-from raftlog.errors import ApiError
-from raftlog.ids import NO_UUID
-from raftlog.quorum.engine.guards import Guards
-from raftlog.quorum.membership.voter_changes import VoterChanges
-from raftlog.quorum.voter import Voter
-from raftlog.quorum.voter_set import VoterSet
+from raftlog.base.errors import ApiError
+from raftlog.base.ids import NO_UUID
+from raftlog.node.quorum.engine.guards import Guards
+from raftlog.node.quorum.membership.voter_changes import VoterChanges
+from raftlog.node.quorum.voter import Voter
+from raftlog.node.quorum.voter_set import VoterSet
 
 NODES: Final = 5
 ASK_AGAIN_S: Final = 0.005

@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from raftlog.quorum.message_types import Message
-from raftlog.quorum.states import CommittedBatch, Leadership
-from raftlog.quorum.voter_set import VoterSet
+from raftlog.node.quorum.message_types import Message
+from raftlog.node.quorum.states import CommittedBatch, Leadership
+from raftlog.node.quorum.voter_set import VoterSet
 
 MISSED_MAX: Final = 2.5  # Until the leader has learned the bandwidth, a heartbeat may be late.
 

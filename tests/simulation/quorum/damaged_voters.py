@@ -28,17 +28,17 @@ from file_damage import (
 from histories import History, named
 from world import DIRECTORY, Node
 
-from raftlog.ids import NO_UUID
-from raftlog.quorum.disk.state_file import STATE_FILE
-from raftlog.quorum.disk.sync_mark import MARK_FILE
-from raftlog.quorum.engine.guards import Guards
-from raftlog.quorum.membership import identity
-from raftlog.quorum.messages import Sizes
-from raftlog.quorum.repair.lineage import file_names
-from raftlog.quorum.repair.survey import survey
-from raftlog.quorum.scrubbing import Scrub
-from raftlog.slices import at_once
-from raftlog.storage.side_files.file_damage import DamagedFile
+from raftlog.base.ids import NO_UUID
+from raftlog.base.slices import at_once
+from raftlog.node.quorum.disk.state_file import STATE_FILE
+from raftlog.node.quorum.disk.sync_mark import MARK_FILE
+from raftlog.node.quorum.engine.guards import Guards
+from raftlog.node.quorum.membership import identity
+from raftlog.node.quorum.messages import Sizes
+from raftlog.node.quorum.repair.lineage import file_names
+from raftlog.node.quorum.repair.survey import survey
+from raftlog.node.quorum.scrubbing import Scrub
+from raftlog.node.storage.side_files.file_damage import DamagedFile
 
 DAMAGES_PER_S: Final = 6.0
 COPIES_PER_S: Final = 2.0

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from raftlog.errors import StorageError
-from raftlog.quorum.membership import identity
-from raftlog.quorum.messages import Sizes
+from raftlog.base.errors import StorageError
+from raftlog.node.quorum.membership import identity
+from raftlog.node.quorum.messages import Sizes
 
 LARGE_BYTES: Final = 40_000  # Of a large entry.
 

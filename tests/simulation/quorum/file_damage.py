@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from raftlog.errors import StorageError
+from raftlog.base.errors import StorageError
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 BLOCK_BYTES: Final = 128  # The files are small, so a block is, too.

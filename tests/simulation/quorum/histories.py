@@ -17,9 +17,9 @@ from checker import InvariantViolated
 from faults import LARGE_BYTES, Conditions, draw_conditions, slow_link
 from world import ELECTION_MS, Node, World
 
-from raftlog.errors import ApiError
-from raftlog.quorum.disk.journal import Journal
-from raftlog.quorum.engine.guards import Guards
+from raftlog.base.errors import ApiError
+from raftlog.node.quorum.disk.journal import Journal
+from raftlog.node.quorum.engine.guards import Guards
 
 FAULTS_S: Final = 4.0
 HEALING_S_MAX: Final = 5.0
@@ -214,7 +214,8 @@ def named(run: Callable[..., Run]) -> Callable[..., Run]:
 
     def run_seed(seed: int, **given: Any) -> Run:
         loggers = [
-            logging.getLogger(name) for name in ("raftlog.quorum", "raftlog.storage", "pysyncobj")
+            logging.getLogger(name)
+            for name in ("raftlog.node.quorum", "raftlog.node.storage", "pysyncobj")
         ]
         levels = [logger.level for logger in loggers]
         for logger in loggers:

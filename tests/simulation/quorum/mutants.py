@@ -14,20 +14,20 @@ from checker import InvariantViolated
 from damaged_voters import run_damaged_snapshot, run_damaged_voters
 from histories import History, run_history, run_replaced_leader, run_slow_link
 
-from raftlog.ids import NO_NODE
-from raftlog.quorum.disk import log_checks
-from raftlog.quorum.disk.journal import Journal
-from raftlog.quorum.disk.snapshots import SnapshotStore
-from raftlog.quorum.disk.sync_mark import MarkFile
-from raftlog.quorum.engine.guards import Guards
-from raftlog.quorum.engine.raft_state import RaftState
-from raftlog.quorum.membership.identity import StoredIdentity, VoterIdentity
-from raftlog.quorum.membership.voter_changes import VoterChanges
-from raftlog.quorum.peers.handshake import Handshake
-from raftlog.quorum.repair import survey
-from raftlog.quorum.repair.healing import Healing
-from raftlog.quorum.snapshot_transfers import SnapshotTransfers
-from raftlog.quorum.voter import Voter
+from raftlog.base.ids import NO_NODE
+from raftlog.node.quorum.disk import log_checks
+from raftlog.node.quorum.disk.journal import Journal
+from raftlog.node.quorum.disk.snapshots import SnapshotStore
+from raftlog.node.quorum.disk.sync_mark import MarkFile
+from raftlog.node.quorum.engine.guards import Guards
+from raftlog.node.quorum.engine.raft_state import RaftState
+from raftlog.node.quorum.membership.identity import StoredIdentity, VoterIdentity
+from raftlog.node.quorum.membership.voter_changes import VoterChanges
+from raftlog.node.quorum.peers.handshake import Handshake
+from raftlog.node.quorum.repair import survey
+from raftlog.node.quorum.repair.healing import Healing
+from raftlog.node.quorum.snapshot_transfers import SnapshotTransfers
+from raftlog.node.quorum.voter import Voter
 
 
 class _Kept(dict[int, Any]):

@@ -7,11 +7,11 @@ from typing import Any
 
 from faults import DiskError, PowerLoss
 
-from raftlog.network.peers import PeerUnreachable
-from raftlog.quorum.message_types import Message
-from raftlog.quorum.messages import FrameReceiver, FrameSender, MalformedMessage
-from raftlog.quorum.peers.handshake import VoterRefused
-from raftlog.quorum.voter import Voter
+from raftlog.node.network.peers import PeerUnreachable
+from raftlog.node.quorum.message_types import Message
+from raftlog.node.quorum.messages import FrameReceiver, FrameSender, MalformedMessage
+from raftlog.node.quorum.peers.handshake import VoterRefused
+from raftlog.node.quorum.voter import Voter
 
 
 @dataclass

@@ -8,17 +8,17 @@ import random
 from collections.abc import Callable
 from typing import Any, cast
 
-from raftlog.config.loading import load
-from raftlog.config.node import Settings
-from raftlog.datadir import recovery
-from raftlog.environment import Environment
-from raftlog.errors import ErrorCode
-from raftlog.ids import METADATA_TOPIC
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.apis import ApiKey
-from raftlog.protocol.batches import Record, decode_records, encode_batch
-from raftlog.quorum.voter_set import VoterSet
-from raftlog.server.node import Node
+from raftlog.base.config.loading import load
+from raftlog.base.config.node import Settings
+from raftlog.base.environment import Environment
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import METADATA_TOPIC
+from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.protocol.batches import Record, decode_records, encode_batch
+from raftlog.node.network.peers import PeerUnreachable
+from raftlog.node.quorum.voter_set import VoterSet
+from raftlog.node.server.node import Node
+from raftlog.ops.datadir import recovery
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from raftlog.testing.simulation.memory_files import MemoryFiles
 from tests.simulation.cluster.clients import Admin, Gone, Oracle

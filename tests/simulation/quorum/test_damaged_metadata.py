@@ -9,15 +9,15 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.local.nodes.lost_quorum import notes_of
-from raftlog.quorum.repair import kept_files
-from raftlog.quorum.repair.bootstrap_file import check_bootstrap
-from raftlog.quorum.repair.kept_files import kept_logs
-from raftlog.quorum.repair.lineage import file_names
-from raftlog.quorum.repair.survey import survey
-from raftlog.slices import at_once
-from raftlog.storage.side_files.identity_files import check_identity
+from raftlog.base.slices import at_once
+from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.quorum.repair import kept_files
+from raftlog.node.quorum.repair.bootstrap_file import check_bootstrap
+from raftlog.node.quorum.repair.kept_files import kept_logs
+from raftlog.node.quorum.repair.lineage import file_names
+from raftlog.node.quorum.repair.survey import survey
+from raftlog.node.storage.side_files.identity_files import check_identity
+from raftlog.ops.local.nodes.lost_quorum import notes_of
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.quorum.file_damage import (
     batch_positions,

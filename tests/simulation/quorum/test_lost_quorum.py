@@ -9,11 +9,11 @@ import random
 
 import pytest
 
-from raftlog.datadir import recovery
-from raftlog.datadir.recovery import RecoveryRefused
-from raftlog.errors import StorageError
-from raftlog.quorum.membership.missing import FILE as MISSING_FILE
-from raftlog.quorum.membership.missing import Missing
+from raftlog.base.errors import StorageError
+from raftlog.node.quorum.membership.missing import FILE as MISSING_FILE
+from raftlog.node.quorum.membership.missing import Missing
+from raftlog.ops.datadir import recovery
+from raftlog.ops.datadir.recovery import RecoveryRefused
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.quorum.operated import OperatedCluster
 

@@ -16,7 +16,7 @@ from damaged_voters import run_damaged_snapshot, run_damaged_voters
 from histories import run_history, run_replaced_leader, run_slow_link
 from mutants import hunt
 
-from raftlog.quorum.disk.snapshots import SnapshotStore
+from raftlog.node.quorum.disk.snapshots import SnapshotStore
 
 RUNS = 5  # Per test.
 FIRST_SEEDS = [0, *(pytest.param(first, marks=pytest.mark.soak) for first in range(RUNS, 20, RUNS))]
@@ -99,7 +99,7 @@ def test_leaders_that_are_removed_or_cut_off_do_not_go_on() -> None:
         run_isolated_leader(seed)
 
 
-# Only bugs that are found within a few seeds. tests/quorum tests the other guards directly.
+# Only bugs that are found within a few seeds. tests/node/quorum tests the other guards directly.
 @pytest.mark.parametrize(
     "name",
     [

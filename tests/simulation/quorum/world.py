@@ -17,17 +17,17 @@ from checker import Checker, InvariantViolated, Replica
 from faults import Conditions, DiskError, Faults, PowerLoss
 from network import ConnectionEnd, Network
 
-from raftlog.ids import NO_UUID
-from raftlog.quorum.disk.journal import Journal
-from raftlog.quorum.engine.guards import Guards
-from raftlog.quorum.engine.raft_state import Timing
-from raftlog.quorum.membership import identity
-from raftlog.quorum.messages import VERSION
-from raftlog.quorum.peers.handshake import Handshake
-from raftlog.quorum.repair.healing import Healing
-from raftlog.quorum.voter import Voter
-from raftlog.quorum.voter_set import Address, Member, VoterSet
-from raftlog.slices import at_once
+from raftlog.base.ids import NO_UUID
+from raftlog.base.slices import at_once
+from raftlog.node.quorum.disk.journal import Journal
+from raftlog.node.quorum.engine.guards import Guards
+from raftlog.node.quorum.engine.raft_state import Timing
+from raftlog.node.quorum.membership import identity
+from raftlog.node.quorum.messages import VERSION
+from raftlog.node.quorum.peers.handshake import Handshake
+from raftlog.node.quorum.repair.healing import Healing
+from raftlog.node.quorum.voter import Voter
+from raftlog.node.quorum.voter_set import Address, Member, VoterSet
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
 DIRECTORY: Final = "/data/__cluster_metadata-0"

@@ -10,7 +10,7 @@ from typing import Any, Final
 from playwright.sync_api import Browser, Page
 from raftlog_cli.commands.console import listening
 
-from raftlog.console.serving import make_server
+from raftlog.ops.console.serving import make_server
 
 TIMEOUT_MS: Final = 60_000
 

@@ -9,9 +9,9 @@ from command_line import unique
 from playwright.sync_api import Browser, expect
 
 from raftlog import Admin
-from raftlog.client.session import Session
-from raftlog.console import accounts
-from raftlog.console.server import make_app
+from raftlog.clients.client.session import Session
+from raftlog.ops.console import accounts
+from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
 
 from .pages import opened_page, serving

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from raftlog.local.security.authority import Authority
+from raftlog.ops.local.security.authority import Authority
 
 PREFIX: Final = "/kafka"
 

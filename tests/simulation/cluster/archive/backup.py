@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from raftlog.config.node import Settings
-from raftlog.ids import REMOTE_METADATA_TOPIC, TopicPartition
-from raftlog.restore.partitions import RestoredPartition
-from raftlog.restore.plan import make_plan
-from raftlog.restore.survey import Surveyor
-from raftlog.restore.topics import Selection, own_topic
+from raftlog.base.config.node import Settings
+from raftlog.base.ids import REMOTE_METADATA_TOPIC, TopicPartition
+from raftlog.ops.restore.partitions import RestoredPartition
+from raftlog.ops.restore.plan import make_plan
+from raftlog.ops.restore.survey import Surveyor
+from raftlog.ops.restore.topics import Selection, own_topic
 from raftlog.testing.simulation.memory_store import MemoryStore
 from tests.simulation.cluster.archive.stored import (
     FINISHED,

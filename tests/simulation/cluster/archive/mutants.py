@@ -7,17 +7,17 @@ from unittest import mock
 
 from msgspec.structs import replace
 
-from raftlog.broker.archive import cuts, removals
-from raftlog.broker.archive.archive import Archive
-from raftlog.broker.archive.archived_logs import ArchivedLogs
-from raftlog.broker.archive.partition_backup import PartitionBackup
-from raftlog.broker.archive.removals import Removals
-from raftlog.broker.archive.segment_objects import SegmentObjects
-from raftlog.core.archive.segments import RemotePartition, SegmentState
-from raftlog.core.log.producers import ProducerStates
-from raftlog.errors import ObjectMissing, OffsetOutOfRange
-from raftlog.slices import at_once
-from raftlog.storage.log.tiered import TieredLog
+from raftlog.base.errors import ObjectMissing, OffsetOutOfRange
+from raftlog.base.slices import at_once
+from raftlog.node.broker.archive import cuts, removals
+from raftlog.node.broker.archive.archive import Archive
+from raftlog.node.broker.archive.archived_logs import ArchivedLogs
+from raftlog.node.broker.archive.partition_backup import PartitionBackup
+from raftlog.node.broker.archive.removals import Removals
+from raftlog.node.broker.archive.segment_objects import SegmentObjects
+from raftlog.node.core.archive.segments import RemotePartition, SegmentState
+from raftlog.node.core.log.producers import ProducerStates
+from raftlog.node.storage.log.tiered import TieredLog
 from tests.simulation.cluster.planting import around, mutant
 
 

@@ -14,8 +14,8 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
-from raftlog.protocol.messages import ApiKey
-from raftlog.restore.topics import Selection
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.ops.restore.topics import Selection
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from raftlog.testing.simulation.memory_store import StoreFault

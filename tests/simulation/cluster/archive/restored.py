@@ -8,18 +8,18 @@ import uuid
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftlog.core.metadata import records
-from raftlog.environment import Environment
-from raftlog.ids import REMOTE_METADATA_TOPIC
-from raftlog.quorum.disk.snapshots import write_bootstrap_checkpoint
-from raftlog.restore import metadata
-from raftlog.restore.logs import write_logs
-from raftlog.restore.plan import make_plan
-from raftlog.restore.report import Findings, findings_of
-from raftlog.restore.survey import Surveyor
-from raftlog.restore.topics import Selection, own_topic
-from raftlog.server.node import Node
-from raftlog.storage.archive.archived_cluster import repair_links, take_over
+from raftlog.base.environment import Environment
+from raftlog.base.ids import REMOTE_METADATA_TOPIC
+from raftlog.node.core.metadata import records
+from raftlog.node.quorum.disk.snapshots import write_bootstrap_checkpoint
+from raftlog.node.server.node import Node
+from raftlog.node.storage.archive.archived_cluster import repair_links, take_over
+from raftlog.ops.restore import metadata
+from raftlog.ops.restore.logs import write_logs
+from raftlog.ops.restore.plan import make_plan
+from raftlog.ops.restore.report import Findings, findings_of
+from raftlog.ops.restore.survey import Surveyor
+from raftlog.ops.restore.topics import Selection, own_topic
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from raftlog.testing.simulation.memory_store import MemoryStore
 from tests.simulation.cluster.archive.plans import SETTINGS

@@ -12,9 +12,9 @@ import random
 from collections.abc import Coroutine
 from typing import Any, Final
 
-from raftlog.ids import TopicPartition
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.network.peers import PeerUnreachable
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import logged, plans
 from tests.simulation.cluster.archive.plans import SETTINGS, configs_of, tiered

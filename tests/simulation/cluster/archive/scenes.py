@@ -10,13 +10,13 @@ import random
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
-from raftlog.broker.archive.manager import ArchiveManager
-from raftlog.errors import ErrorCode
-from raftlog.ids import TopicPartition
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey, Fields
-from raftlog.storage.log.log import Log
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.broker.archive.manager import ArchiveManager
+from raftlog.node.network.peers import PeerUnreachable
+from raftlog.node.storage.log.log import Log
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import logged
 from tests.simulation.cluster.archive.plans import SETTINGS

@@ -15,12 +15,12 @@ import random
 from typing import Any, Final
 from unittest import mock
 
-from raftlog.broker.archive import partition_backup as copying
-from raftlog.broker.archive.metadata_topic import MetadataTopic
-from raftlog.core.archive.backups import BACKUPS
-from raftlog.errors import StoreError
-from raftlog.ids import TopicPartition
-from raftlog.storage.log.log import Log
+from raftlog.base.errors import StoreError
+from raftlog.base.ids import TopicPartition
+from raftlog.node.broker.archive import partition_backup as copying
+from raftlog.node.broker.archive.metadata_topic import MetadataTopic
+from raftlog.node.core.archive.backups import BACKUPS
+from raftlog.node.storage.log.log import Log
 from raftlog.testing.simulation.memory_store import StoreFault
 from tests.simulation.cluster.archive.backup import RestoredLog, read_backup
 from tests.simulation.cluster.archive.scenes import BATCH_BYTES, TOPIC, Scene

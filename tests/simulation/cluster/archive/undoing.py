@@ -9,7 +9,7 @@ import asyncio
 import random
 from typing import Final, NamedTuple
 
-from raftlog.restore.topics import Selection
+from raftlog.ops.restore.topics import Selection
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.cluster import SimulatedCluster
 from tests.simulation.cluster.archive.plans import SETTINGS

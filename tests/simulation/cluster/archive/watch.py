@@ -12,11 +12,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final
 
-from raftlog.chaos.checking.histories import Operation
-from raftlog.errors import ObjectDamaged, ObjectMissing, StoreError
-from raftlog.ids import TopicPartition
-from raftlog.storage.log.log import Log
-from raftlog.storage.segments.log_segments import LogSegments
+from raftlog.base.errors import ObjectDamaged, ObjectMissing, StoreError
+from raftlog.base.ids import TopicPartition
+from raftlog.node.storage.log.log import Log
+from raftlog.node.storage.segments.log_segments import LogSegments
+from raftlog.ops.chaos.checking.histories import Operation
 from tests.simulation.cluster.archive.backup import Backup, differences, read_backup
 from tests.simulation.cluster.archive.stored import (
     DELETING,

@@ -12,13 +12,13 @@ import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from raftlog.config.node import Settings
-from raftlog.core.controller import recovery
-from raftlog.core.controller.elections import may_lead
-from raftlog.core.metadata.image import MetadataImage
-from raftlog.errors import ErrorCode
-from raftlog.ids import NO_NODE, TopicPartition
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.config.node import Settings
+from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import NO_NODE, TopicPartition
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.core.controller import recovery
+from raftlog.node.core.controller.elections import may_lead
+from raftlog.node.core.metadata.image import MetadataImage
 from tests.simulation.cluster.clients import REQUEST_MS_MAX, Admin, Gone
 from tests.simulation.cluster.damage.wounds import Wounds
 from tests.simulation.cluster.fragile import FragileCluster

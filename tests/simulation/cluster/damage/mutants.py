@@ -8,22 +8,22 @@ from unittest import mock
 
 import msgspec
 
-from raftlog.broker.coordinators import standby
-from raftlog.broker.repair.attempt import RepairAttempt
-from raftlog.broker.repair.epoch_starts import EpochStarts
-from raftlog.broker.repair.other_copies import RepairSources
-from raftlog.broker.repair.scrubber import Scrubber
-from raftlog.broker.replication.disks import lost_segments
-from raftlog.core.log import checkpoint_text
-from raftlog.storage.damage import inspection
-from raftlog.storage.damage.ranges import OFFSET_MAX, LogDamage
-from raftlog.storage.damage.startup_repair import StartupRepair
-from raftlog.storage.log.log import Log
-from raftlog.storage.log.producer_snapshots import ProducerSnapshots
-from raftlog.storage.log.recovery_bounds import RecoveryBounds
-from raftlog.storage.segments.log_segments import LogSegments
-from raftlog.storage.segments.segment import Segment
-from raftlog.storage.segments.segment_checksums import NO_CHECKSUMS
+from raftlog.node.broker.coordinators import standby
+from raftlog.node.broker.repair.attempt import RepairAttempt
+from raftlog.node.broker.repair.epoch_starts import EpochStarts
+from raftlog.node.broker.repair.other_copies import RepairSources
+from raftlog.node.broker.repair.scrubber import Scrubber
+from raftlog.node.broker.replication.disks import lost_segments
+from raftlog.node.core.log import checkpoint_text
+from raftlog.node.storage.damage import inspection
+from raftlog.node.storage.damage.ranges import OFFSET_MAX, LogDamage
+from raftlog.node.storage.damage.startup_repair import StartupRepair
+from raftlog.node.storage.log.log import Log
+from raftlog.node.storage.log.producer_snapshots import ProducerSnapshots
+from raftlog.node.storage.log.recovery_bounds import RecoveryBounds
+from raftlog.node.storage.segments.log_segments import LogSegments
+from raftlog.node.storage.segments.segment import Segment
+from raftlog.node.storage.segments.segment_checksums import NO_CHECKSUMS
 from tests.simulation.cluster.damage import scenes
 from tests.simulation.cluster.planting import around, mutant
 

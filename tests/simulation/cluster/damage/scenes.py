@@ -12,12 +12,12 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.broker.repair.service import RepairService
-from raftlog.core.coordinators.groups.offsets import CommitRequest, TopicOffset
-from raftlog.ids import GROUP_METADATA_TOPIC, TopicPartition
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.ids import GROUP_METADATA_TOPIC, TopicPartition
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.broker.repair.scrubber import Selection
+from raftlog.node.broker.repair.service import RepairService
+from raftlog.node.core.coordinators.groups.offsets import CommitRequest, TopicOffset
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.nemesis import both_ways
 from tests.simulation.cluster import hung_disks, standbys

@@ -9,15 +9,15 @@ from collections.abc import Iterator
 from typing import Any, Final
 from unittest import mock
 
-from raftlog.broker.repair.history import ScrubHistory
-from raftlog.broker.repair.scrubber import Selection
-from raftlog.broker.replication.committed import CommittedLog
-from raftlog.broker.replication.partitions.partition import Partition
-from raftlog.ids import TopicPartition
-from raftlog.quorum.disk.sync_mark import MARK_FILE
-from raftlog.storage.log.log import Log
-from raftlog.storage.segments import segment_reader
-from raftlog.storage.segments.segment import Segment
+from raftlog.base.ids import TopicPartition
+from raftlog.node.broker.repair.history import ScrubHistory
+from raftlog.node.broker.repair.scrubber import Selection
+from raftlog.node.broker.replication.committed import CommittedLog
+from raftlog.node.broker.replication.partitions.partition import Partition
+from raftlog.node.quorum.disk.sync_mark import MARK_FILE
+from raftlog.node.storage.log.log import Log
+from raftlog.node.storage.segments import segment_reader
+from raftlog.node.storage.segments.segment import Segment
 from tests.simulation.cluster.damage import harms, stored
 from tests.simulation.cluster.damage.wounds import LOG_STARTS, Wound, Wounds
 from tests.simulation.cluster.fragile import FragileCluster

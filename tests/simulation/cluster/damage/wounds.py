@@ -9,7 +9,7 @@ A repair also needs an intact copy, and two listed limits are avoided:
 - No two replicas are damaged at the same offsets. Of a compacted log, only one replica is damaged.
 - No flipped bit moves the start of a leader epoch that is not flushed. After a crash, only a
   comparison with other replicas shows that, and the manual says when none is made. Scenes do it.
-- No flipped bit moves a batch inside a gap: see tests/storage/test_moved_batches.py.
+- No flipped bit moves a batch inside a gap: see tests/node/storage/test_moved_batches.py.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from raftlog.ids import TopicPartition
+from raftlog.base.ids import TopicPartition
 from raftlog.testing.simulation.memory_files import _Inode
 from tests.simulation.cluster.damage import harms, stored
 from tests.simulation.cluster.damage.harms import Harm

@@ -11,9 +11,9 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.messages import ApiKey, Fields
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.messages import ApiKey, Fields
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.archive.plans import configs_of
 from tests.simulation.cluster.clients import REQUEST_MS_MAX, Gone
 from tests.simulation.cluster.operating.losses import Place

@@ -17,8 +17,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from raftlog.core.metadata.image import Partition
-from raftlog.errors import StorageError
+from raftlog.base.errors import StorageError
+from raftlog.node.core.metadata.image import Partition
 from raftlog.testing.simulation.schedule import Fault
 from tests.simulation.cluster.disks import Disk
 from tests.simulation.cluster.fragile import DiskFault

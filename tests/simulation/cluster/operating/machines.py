@@ -15,15 +15,15 @@ from functools import partial
 from itertools import count
 from typing import Final
 
-from raftlog.config.loading import load
-from raftlog.config.node import Settings
-from raftlog.core.metadata.features import MIN_ISR_CONFIG
-from raftlog.core.metadata.image import MetadataImage, Partition
-from raftlog.environment import Environment
-from raftlog.errors import StorageError
-from raftlog.server.node import Node
-from raftlog.storage.side_files import inventory
-from raftlog.storage.side_files.checkpoints import META_PROPERTIES, MetaProperties
+from raftlog.base.config.loading import load
+from raftlog.base.config.node import Settings
+from raftlog.base.environment import Environment
+from raftlog.base.errors import StorageError
+from raftlog.node.core.metadata.features import MIN_ISR_CONFIG
+from raftlog.node.core.metadata.image import MetadataImage, Partition
+from raftlog.node.server.node import Node
+from raftlog.node.storage.side_files import inventory
+from raftlog.node.storage.side_files.checkpoints import META_PROPERTIES, MetaProperties
 from raftlog.testing.simulation.cluster import CLUSTER_ID, rack_of
 from raftlog.testing.simulation.virtual_time import VirtualClock
 from tests.simulation.cluster.disks import CaselessMounts, Disk, Mounts

@@ -10,17 +10,17 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
-from raftlog.broker.cluster.lifecycle import BrokerLifecycle
-from raftlog.broker.replication.disks.missing_logs import MissingLogs
-from raftlog.broker.replication.partitions.hosted import HostedPartitions
-from raftlog.broker.replication.set_aside import set_aside
-from raftlog.core.controller import topics
-from raftlog.core.controller.recovery import Candidates
-from raftlog.core.metadata import replay
-from raftlog.core.metadata.history import Elections
-from raftlog.ids import NO_BROKER_EPOCH, NO_NODE
-from raftlog.storage.directories.directory import LogDirectory
-from raftlog.storage.side_files import inventory
+from raftlog.base.ids import NO_BROKER_EPOCH, NO_NODE
+from raftlog.node.broker.cluster.lifecycle import BrokerLifecycle
+from raftlog.node.broker.replication.disks.missing_logs import MissingLogs
+from raftlog.node.broker.replication.partitions.hosted import HostedPartitions
+from raftlog.node.broker.replication.set_aside import set_aside
+from raftlog.node.core.controller import topics
+from raftlog.node.core.controller.recovery import Candidates
+from raftlog.node.core.metadata import replay
+from raftlog.node.core.metadata.history import Elections
+from raftlog.node.storage.directories.directory import LogDirectory
+from raftlog.node.storage.side_files import inventory
 from tests.simulation.cluster.operating.plans import only
 from tests.simulation.cluster.planting import around, mutant
 

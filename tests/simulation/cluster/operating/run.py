@@ -13,12 +13,12 @@ from collections.abc import AsyncIterator, Generator
 from typing import Any, Final
 from unittest import mock
 
-from raftlog.broker.cluster import metadata_fetcher
-from raftlog.chaos.checking.histories import Verdict
-from raftlog.controller import controller
-from raftlog.core.metadata.image import MetadataImage, Partition
-from raftlog.core.metadata.replay import apply_in_slices
-from raftlog.ids import DIRECTORY_LOST, DIRECTORY_UNASSIGNED, REMOTE_METADATA_TOPIC
+from raftlog.base.ids import DIRECTORY_LOST, DIRECTORY_UNASSIGNED, REMOTE_METADATA_TOPIC
+from raftlog.node.broker.cluster import metadata_fetcher
+from raftlog.node.controller import controller
+from raftlog.node.core.metadata.image import MetadataImage, Partition
+from raftlog.node.core.metadata.replay import apply_in_slices
+from raftlog.ops.chaos.checking.histories import Verdict
 from raftlog.testing.simulation import virtual_time
 from tests.simulation.cluster import hangs, logged
 from tests.simulation.cluster.archive import plans as archive_plans

@@ -6,10 +6,10 @@ import contextlib
 import random
 from typing import Final
 
-from raftlog.errors import ErrorCode
-from raftlog.network.peers import PeerUnreachable
-from raftlog.protocol.batches import Record, encode_batch
-from raftlog.protocol.messages import ApiKey
+from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.batches import Record, encode_batch
+from raftlog.base.protocol.messages import ApiKey
+from raftlog.node.network.peers import PeerUnreachable
 from tests.simulation.cluster.clients import (
     EARLIEST,
     LATEST,

@@ -1,0 +1,276 @@
+"""Lets a node use compiled versions of the modules on the request path.
+
+The compiled modules are optional. The *small build* has only those that validate records, and takes
+seconds, so an installation from source makes it: see build_hooks.py. The *full build* has all.
+compile.py makes both, and a wheel for a platform ships one of them.
+
+A node never runs binaries that were built from other source. The binaries are not on Python's
+import path, and the name of their directory is a hash of the source and the Python version. Only
+a node's process looks there, by calling `use`. Tools and the test kit always run the source.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
+from importlib.util import module_from_spec, spec_from_file_location
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+from zlib import crc32
+
+from raftlog.base.system.locks import share_until_exit
+
+if TYPE_CHECKING:
+    from mypy_extensions import mypyc_attr as mypyc_attr
+else:
+
+    def mypyc_attr(**_):
+        """Return a decorator that does nothing.
+
+        Only mypyc reads the arguments. With this stub, a node runs without `mypy_extensions`.
+        """
+        return lambda decorated: decorated
+
+
+PACKAGE: Final = Path(__file__).parents[1]
+# The environment variable that names another directory for the builds. It does not begin with
+# RAFTLOG_, because nodes read such variables as settings.
+VARIABLE: Final = "COMPILED_RAFTLOG"
+OFF: Final = "no"  # With this value of VARIABLE, nothing is compiled, and nodes run the source.
+CHECKSUMS: Final = "checksums"  # A file in each build. The nodes that use the build lock it.
+SMALL_SUFFIX: Final = "-small"  # Ends the name of a small build.
+SHIPPED: Final = "binaries"  # The folder in the package that holds a platform wheel's build.
+# What a node runs, as `raftlog status` says it.
+SOURCE: Final = "source"
+PARTLY_COMPILED: Final = "partly compiled"
+FULLY_COMPILED: Final = "compiled"
+SMALL_MODULES: Final = ("raftlog.base.protocol.record_scan", "raftlog.base.protocol.varints")
+# The modules of the full build. A class in one of them needs
+# `@mypyc_attr(allow_interpreted_subclasses=True)` if a module outside this list subclasses it.
+MODULES: Final = (
+    "raftlog.node.broker.replication.follower.followed_partition",
+    "raftlog.node.broker.replication.follower.leader_fetcher",
+    "raftlog.node.broker.replication.leader.fetch_requests",
+    "raftlog.node.broker.replication.leader.fetch_service",
+    "raftlog.node.broker.replication.leader.in_sync_fetches",
+    "raftlog.node.broker.replication.joint_appends",
+    "raftlog.node.broker.replication.partitions.partition",
+    "raftlog.node.broker.replication.partitions.purgatory",
+    "raftlog.node.core.log.intake",
+    "raftlog.node.core.log.producers",
+    "raftlog.node.core.replication.fetch_sessions",
+    "raftlog.node.core.replication.leader",
+    "raftlog.node.network.connection",
+    "raftlog.node.network.file_transport",
+    "raftlog.node.network.frame_connection",
+    "raftlog.node.network.latencies",
+    "raftlog.base.protocol.batches",
+    "raftlog.base.protocol.fetch",
+    "raftlog.base.protocol.frames",
+    "raftlog.base.protocol.produce",
+    "raftlog.base.protocol.record_keys",
+    "raftlog.base.protocol.record_scan",
+    "raftlog.base.protocol.replica_fetch",
+    "raftlog.base.protocol.varints",
+    "raftlog.node.server.apis.fetch_in_sync",
+    "raftlog.node.server.apis.produce_fast_path",
+    "raftlog.node.server.apis.produce_returning_clients",
+    "raftlog.node.storage.log.appending",
+    "raftlog.node.storage.segments.indexes",
+    "raftlog.node.storage.log.log_state",
+    "raftlog.node.storage.segments.segment",
+    "raftlog.node.storage.segments.segment_checks",
+    "raftlog.node.storage.segments.segment_files",
+    "raftlog.node.storage.segments.log_segments",
+)
+
+
+class _Finder:
+    """Finds the binaries in a directory, before Python looks for the source."""
+
+    def __init__(self, directory: Path) -> None:
+        suffix = EXTENSION_SUFFIXES[0]
+        self.directory = directory
+        self.paths = {
+            ".".join(path.relative_to(directory).parts).removesuffix(suffix): path
+            for path in directory.rglob(f"*{suffix}")
+        }
+
+    def find_spec(self, name: str, *_: object, **__: object) -> ModuleSpec | None:
+        return spec_from_file_location(name, self.paths[name]) if name in self.paths else None
+
+
+def is_turned_off() -> bool:
+    return os.environ.get(VARIABLE) == OFF
+
+
+def home() -> Path:
+    """Return the directory that has the builds."""
+    return Path(os.environ.get(VARIABLE) or PACKAGE / "__pycache__" / "compiled")
+
+
+def build_name(package: Path = PACKAGE) -> str:
+    """Return the name of the full build for this Python and this source.
+
+    The hash also covers modules that are not compiled: mypyc relies on their types and constants.
+    """
+    return _source_hash(package, f"{sys.version} {EXTENSION_SUFFIXES[0]}")
+
+
+def shipped_build(package: Path) -> Path:
+    """Return the directory of a wheel's full build. It is the same for Python's patch releases."""
+    return package / SHIPPED / _source_hash(package, EXTENSION_SUFFIXES[0])
+
+
+def small(build: Path) -> Path:
+    """Return the directory of the small build that has the same source as a full one."""
+    return build.with_name(build.name + SMALL_SUFFIX)
+
+
+def is_small(build: Path) -> bool:
+    return build.name.endswith(SMALL_SUFFIX)
+
+
+def modules_of(build: Path) -> tuple[str, ...]:
+    return SMALL_MODULES if is_small(build) else MODULES
+
+
+def _source_hash(package: Path, python: str) -> str:
+    digest = hashlib.sha256(python.encode())
+    paths: list[Path] = []
+    for directory, subdirectories, names in os.walk(package):
+        # A build that is running, or was killed, has a copy of the source there.
+        subdirectories[:] = [name for name in subdirectories if name != "__pycache__"]
+        paths += [Path(directory, name) for name in names if name.endswith(".py")]
+    for path in sorted(paths):
+        digest.update(
+            path.relative_to(package).as_posix().encode() + b"\0" + path.read_bytes() + b"\0"
+        )
+    return f"raftlog-{digest.hexdigest()[:20]}"
+
+
+def builds(directory: Path) -> list[Path]:
+    """Return the builds in a directory, also the outdated ones.
+
+    Raises OSError if it exists, but can't be read.
+    """
+    if not os.path.isdir(directory):
+        return []
+    pattern = re.compile(f"raftlog-[0-9a-f]{{20}}({SMALL_SUFFIX})?")
+    return sorted(path for path in directory.iterdir() if pattern.fullmatch(path.name))
+
+
+def checksums(build: Path) -> bytes:
+    """Compute the checksums of a build's binaries, in the format of the file CHECKSUMS.
+
+    Raises OSError.
+    """
+    return b"".join(
+        b"%08x %s\n" % (crc32(path.read_bytes()), name.encode())
+        for name, path in sorted(_Finder(build).paths.items())
+    )
+
+
+def is_whole(build: Path) -> bool:
+    """True if this process can read and load the binaries of a build, and none is damaged.
+
+    Loading a damaged one would crash the process.
+    """
+    try:
+        if (build / CHECKSUMS).read_bytes() != checksums(build):
+            return False
+        # A build has a binary for each module, and one more with the code of all modules.
+        return _Finder(build).paths.keys() > set(modules_of(build)) and _can_load(build)
+    except (OSError, MemoryError, UnicodeError):  # Damage may change the size or name of a file.
+        return False
+
+
+def _can_load(build: Path) -> bool:
+    """True if the system can load the binary with the code of all modules.
+
+    It may have been built for a newer C library, or its file system may be mounted with `noexec`.
+    """
+    finder = _Finder(build)
+    try:
+        for name in finder.paths.keys() - set(modules_of(build)):
+            spec = finder.find_spec(name)
+            assert spec is not None
+            module_from_spec(spec)
+    except Exception:
+        return False
+    return True
+
+
+def is_expected() -> bool:
+    """True if a build exists, even an outdated one, or if VARIABLE names a directory."""
+    if is_turned_off():
+        return False
+    try:
+        return bool(os.environ.get(VARIABLE) or builds(home()) or builds(PACKAGE / SHIPPED))
+    except OSError:
+        return True
+
+
+def expected_in() -> Path:
+    """Return the directory that the warning names if an expected build can't be used."""
+    is_shipped = not os.environ.get(VARIABLE) and os.path.isdir(PACKAGE / SHIPPED)
+    return PACKAGE / SHIPPED if is_shipped else home()
+
+
+def use() -> bool:
+    """Import the compiled modules from now on.
+
+    Return False if there is no intact build of this source, or if one of the modules is already
+    imported.
+    """
+    if not is_expected() or any(name in sys.modules for name in MODULES):
+        return False
+    try:
+        build = find_build()
+    except OSError:
+        return False
+    if build is not None:
+        with suppress(OSError):  # Some file systems have no locks.
+            share_until_exit(build / CHECKSUMS)
+        sys.meta_path.insert(0, _Finder(build))
+    return is_used()
+
+
+def find_build() -> Path | None:
+    """Return a usable build, or None. Raises OSError.
+
+    A full build comes before a small one, and then a build of compile.py before the wheel's.
+    """
+    full = list(_full_builds())
+    return next(filter(is_whole, (*full, *map(small, full))), None)
+
+
+def _full_builds() -> Iterator[Path]:
+    """Yield where a full build of this source may be. The wheel's is ignored if VARIABLE is set."""
+    if builds(home()):
+        yield home() / build_name()
+    if not os.environ.get(VARIABLE) and builds(PACKAGE / SHIPPED):
+        yield shipped_build(PACKAGE)
+
+
+def used_build() -> Path | None:
+    """Return the directory of the binaries that this process imports, or None."""
+    finders = (finder for finder in sys.meta_path if isinstance(finder, _Finder))
+    return next((finder.directory for finder in finders), None)
+
+
+def is_used() -> bool:
+    return used_build() is not None
+
+
+def running_code() -> str:
+    """Return SOURCE, PARTLY_COMPILED or FULLY_COMPILED for this process."""
+    build = used_build()
+    if build is None:
+        return SOURCE
+    return PARTLY_COMPILED if is_small(build) else FULLY_COMPILED

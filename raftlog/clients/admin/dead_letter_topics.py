@@ -1,0 +1,68 @@
+"""Finds out whether a topic can take dead letters. Brokers only log that it can't (KIP-1191)."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from raftlog.base.text.shell import shell_command, with_options
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import NotFound
+
+from .queries.configs import BROKER, TOPIC, Resource, config_values
+from .queries.features import list_features
+
+TOPIC_NAME: Final = "errors.deadletterqueue.topic.name"
+ENABLE: Final = "errors.deadletterqueue.group.enable"
+PREFIX: Final = "errors.deadletterqueue.topic.name.prefix"
+AUTO_CREATE: Final = "errors.deadletterqueue.auto.create.topics.enable"
+KEEP_LETTERS: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
+KEEP_JOBS: Final = {**KEEP_LETTERS, "cleanup.policy": "delete"}
+SHARE_VERSION_MIN: Final = 2
+
+
+class DeadLetterProblem(NamedTuple):
+    """A sentence that says why a topic can't take dead letters, and the command that fixes it."""
+
+    reason: str
+    command: str
+    is_missing: bool = False
+
+
+def dead_letter_problem(
+    brokers: Brokers, topic: str, *, group: str = "GROUP"
+) -> DeadLetterProblem | None:
+    """Return why a topic can't take dead letters, or None if it can. Raises ClientError."""
+
+    def problem(why: str, *words: str) -> DeadLetterProblem:
+        reason = f"topic {topic} can't take dead letters: {why}"
+        return DeadLetterProblem(reason, shell_command("raftlog", *words))
+
+    def topics(verb: str, config: str) -> list[str]:
+        return ["topics", verb, *map(str, with_options([topic], "--config", config))]
+
+    levels = {feature.name: feature.level for feature in list_features(brokers)}
+    if (levels.get("share.version") or 0) < SHARE_VERSION_MIN:
+        needed = f"share.version={SHARE_VERSION_MIN}"
+        upgrade = ("cluster", "features", "upgrade", "--feature", needed)
+        return problem(f"the cluster needs {needed}", *upgrade)
+
+    broker = Resource(BROKER, str(min(brokers.node_ids(), default=0)))
+    settings = config_values(brokers, broker, [PREFIX, AUTO_CREATE])
+    prefix = settings.get(PREFIX, "")
+    if not topic.startswith(prefix):
+        rename = ("configs", "set", "group", group, f"{TOPIC_NAME}={prefix}{topic}")
+        return problem(f"its name must begin with {prefix!r}", *rename)
+
+    try:
+        configs = config_values(brokers, Resource(TOPIC, topic), [ENABLE, "cleanup.policy"])
+    except NotFound:
+        if settings.get(AUTO_CREATE) == "true":
+            return None
+        missing = problem("it does not exist", *topics("create", f"{ENABLE}=true"))
+        return missing._replace(is_missing=True)
+    if configs.get(ENABLE) != "true":
+        return problem(f"{ENABLE} is false", *topics("alter", f"{ENABLE}=true"))
+    if "compact" in configs.get("cleanup.policy", ""):
+        why = "it is compacted, so it refuses letters without a key, and keeps one for each key"
+        return problem(why, *topics("alter", "cleanup.policy=delete"))
+    return None

@@ -1,0 +1,52 @@
+"""How the retry topics of a share group begin. Clusters store these names: never change them."""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Iterable
+from typing import Final
+
+from raftlog.base.ids import DUE_MARK, RETRY_TOPIC_PREFIX, WAITING_MARK, retry_ending
+from raftlog.base.text.shell import shell_command
+
+GROUP_CHARACTERS_MAX: Final = 100
+TOPIC_CHARACTERS_MAX: Final = 140  # With the prefix, this fits into the name of a topic.
+
+
+def retry_prefix(group: str) -> str:
+    """Return how the retry topics of a group begin, and those of no other group."""
+    legal = re.sub(r"[^A-Za-z0-9_-]", "-", group)
+    return f"{RETRY_TOPIC_PREFIX}{unique_name(group, legal, GROUP_CHARACTERS_MAX)}."
+
+
+def unique_name(name: str, legal: str, length_max: int) -> str:
+    """Return the legal form of a name, with a checksum if that is not the whole name."""
+    if legal[:length_max] == name:
+        return name
+    checksum = f"-{zlib.crc32(name.encode()):08x}"
+    return legal[: length_max - len(checksum)] + checksum
+
+
+def is_later_topic(group: str, topic: str) -> bool:
+    """True for the topics in which a group keeps its delayed jobs, waiting or due."""
+    prefix = retry_prefix(group)
+    return topic.startswith((prefix + WAITING_MARK, prefix + DUE_MARK))
+
+
+def left_jobs_warning(deleted: Iterable[str], remaining: Iterable[str]) -> str | None:
+    """Name the topics in which groups still have copies of the jobs of deleted topics."""
+    endings = {
+        unique_name(mark + topic, mark + topic, TOPIC_CHARACTERS_MAX)
+        for topic in deleted
+        for mark in ("", WAITING_MARK, DUE_MARK)
+    }
+    left = sorted(name for name in remaining if retry_ending(name) in endings)
+    if not left:
+        return None
+    # Only the names are known, and a user's own topic may be called `retry.5m.orders`.
+    delete = shell_command("raftlog", "topics", "delete", names=left)
+    return (
+        "Delayed jobs and retried jobs are not deleted with their topic. "
+        f"If workers of raftlog made these topics, you can delete them too: `{delete}`"
+    )

@@ -1,0 +1,86 @@
+"""Says why `consume` may show fewer records than its user expects.
+
+The causes are a condition for a field that no record has, and an open transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from raftlog.base.ids import TopicPartition
+from raftlog.base.system.clocks import monotonic_s
+from raftlog.base.text.display import counted
+from raftlog.base.text.spelling import Spelling, as_option
+from raftlog.clients.client.errors import InvalidArgument
+
+from .record_reader.field_names import FieldNames
+
+# A reader that follows has no end. It reports a cause that has lasted this long.
+FIELD_PATIENCE_S: Final = 2.0
+TRANSACTION_PATIENCE_S: Final = 10.0
+
+
+class ReadingNotes:
+    """The notes of one reader. Each kind is reported once."""
+
+    def __init__(
+        self,
+        names: FieldNames,
+        *,
+        spell: Spelling,
+        on_field: Callable[[str], None],
+        on_transaction: Callable[[str], None],
+    ) -> None:
+        self._names = names
+        self._spell = spell
+        self._on_field = on_field
+        self._on_transaction = on_transaction
+        self._field_due_s: float | None = None
+        self._transactions_due_s = 0.0
+        self._hidden_before: Mapping[TopicPartition, int] = {}
+
+    def look(self, hidden: Mapping[TopicPartition, int]) -> None:
+        """Report the causes that last. A reader that follows calls this regularly.
+
+        `hidden` has the offset from which an open transaction hides the records of a partition.
+        """
+        now_s = monotonic_s()
+        if self._field_due_s is None:
+            if self._names.record_count:
+                self._field_due_s = now_s + FIELD_PATIENCE_S
+        elif now_s >= self._field_due_s:
+            self._field_due_s = float("inf")
+            if problem := self._field_problem():
+                self._on_field(problem)
+
+        if now_s >= self._transactions_due_s:
+            lasting = dict(hidden.items() & self._hidden_before.items())
+            self._hidden_before = dict(hidden)
+            self._transactions_due_s = float("inf") if lasting else now_s + TRANSACTION_PATIENCE_S
+            self._note_transactions(lasting)
+
+    def finish(self, hidden: Mapping[TopicPartition, int]) -> None:
+        """Report the causes at the end. Raises InvalidArgument for a field that no record had."""
+        self._note_transactions(hidden)
+        if problem := self._field_problem():
+            raise InvalidArgument(problem)
+
+    def _field_problem(self) -> str | None:
+        spell = self._spell
+        advice = f"Search text with {spell('grep')}, or decode schemas with {spell('registry')}"
+        problem = self._names.problem(without_json=advice)
+        return problem and f"{spell('where')}: {problem}"
+
+    def _note_transactions(self, hidden: Mapping[TopicPartition, int]) -> None:
+        if not hidden:
+            return
+        key = min(hidden)
+        others = f", and in {counted(len(hidden) - 1, 'more partition')}" if len(hidden) > 1 else ""
+        option = (
+            "--isolation read-uncommitted" if self._spell is as_option else "read_committed=False"
+        )
+        self._on_transaction(
+            f"an open transaction hides the records of {key} from offset {hidden[key]} on{others}; "
+            f"`raftlog transactions list` shows it, and {option} reads past it"
+        )

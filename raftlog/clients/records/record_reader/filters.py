@@ -1,0 +1,147 @@
+"""The filters of `consume`: by key, by a regular expression, or by the fields of a JSON value."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import count
+from typing import Any, Final
+
+from raftlog.base.text import exact_json
+from raftlog.base.text.decoding import encode_argument
+from raftlog.base.text.spelling import Spelling, as_option
+from raftlog.clients.client.errors import ClientError, InvalidArgument, as_invalid_argument
+from raftlog.clients.records.text.record_types import Consumed, Respelled
+
+from .conditions import Alternatives, parse_conditions
+from .field_names import FieldNames
+
+NOTES_MAX: Final = 20
+
+
+def compile_filter(
+    *,
+    key: str | bytes | None,
+    grep: str | None,
+    where: Sequence[str] | None,
+    note: Callable[[str], None] = lambda text: None,
+    spell: Spelling = as_option,
+    may_signal: bool = True,
+    names: FieldNames | None = None,
+) -> Callable[[Consumed], bool]:
+    """Return a function that is true for the records that meet all conditions.
+
+    `note` gets the first records that are left out because their fields can't be read. With
+    `may_signal`, a signal handler ends a regular expression that takes too long. `names` learns
+    which fields of the conditions the records have.
+
+    This call raises InvalidArgument, and the returned function raises ClientError.
+    """
+    conditions: list[Callable[[Consumed], bool]] = []
+    if key is not None:
+        wanted = encode_argument(key) if isinstance(key, str) else key
+        conditions.append(_in_any_form(lambda record: record.key == wanted))
+    if grep is not None:
+        conditions.append(_in_any_form(_matching(grep, spell("grep"), may_signal=may_signal)))
+    if where:
+        with as_invalid_argument(spell("where")):
+            required = [parse_conditions(text) for text in where]
+        names = names or FieldNames()
+        names.expect(
+            field.path for alternatives in required for fields in alternatives for field in fields
+        )
+        return _having(required, _all_of(conditions), names, note)
+    return _all_of(conditions)
+
+
+def _all_of(conditions: Sequence[Callable[[Consumed], bool]]) -> Callable[[Consumed], bool]:
+    if not conditions:
+        return lambda record: True
+    if len(conditions) == 1:
+        return conditions[0]
+    return lambda record: all(condition(record) for condition in conditions)
+
+
+def _in_any_form(is_met: Callable[[Consumed], bool]) -> Callable[[Consumed], bool]:
+    """Return a condition that also matches the JSON that earlier releases printed for a record."""
+    return lambda record: (
+        is_met(record) or (isinstance(record, Respelled) and is_met(record.earlier()))
+    )
+
+
+def _matching(grep: str, what: str, *, may_signal: bool) -> Callable[[Consumed], bool]:
+    from raftlog.base.text.patterns import TooSlow, searcher
+
+    try:
+        is_in = searcher(encode_argument(grep), may_signal=may_signal)
+    except ValueError as error:
+        raise InvalidArgument(
+            f"{what} {grep[:100]!r} is not a regular expression: {error}"
+        ) from None
+
+    def matches(record: Consumed) -> bool:
+        try:
+            return record.value is not None and is_in(record.value)
+        except TooSlow as error:
+            raise ClientError(f"{_place(record)}: {what}: {error}") from None
+
+    return matches
+
+
+def _place(record: Consumed) -> str:
+    return f"{record.topic}-{record.partition}, offset {record.offset}"
+
+
+def _are_met(required: Sequence[Alternatives], documents: Sequence[Any]) -> bool:
+    """This runs for each record, and loops take a third of the time of `any` and `all`."""
+    for alternatives in required:
+        for fields in alternatives:
+            for field in fields:
+                if not field.is_met_in(documents):
+                    break
+            else:
+                break  # This alternative is met.
+        else:
+            return False
+    return True
+
+
+def _having(
+    required: Sequence[Alternatives],
+    is_wanted: Callable[[Consumed], bool],
+    names: FieldNames,
+    note: Callable[[str], None],
+) -> Callable[[Consumed], bool]:
+    """Return a function that is true for the wanted records whose fields meet the conditions."""
+    notes = count()
+
+    def has_fields(record: Consumed) -> bool:
+        is_candidate = is_wanted(record)
+        # A field also counts as seen in a record that another filter leaves out.
+        if not (is_candidate or names.unseen):
+            return False
+        try:
+            documents = _documents_of(record)
+            if names.unseen:
+                names.compare(documents)
+            return is_candidate and _are_met(required, documents)
+        except RecursionError:
+            if is_candidate and next(notes) < NOTES_MAX:
+                note(
+                    f"{_place(record)} is left out: "
+                    "its JSON is nested too deeply to look at its fields"
+                )
+        except ValueError:
+            # A value that is not JSON meets no condition. A tombstone says nothing about fields.
+            if record.value is not None:
+                names.compare(())
+        return False
+
+    return has_fields
+
+
+def _documents_of(record: Consumed) -> list[Any]:
+    """Return the value as its current and its earlier JSON. Raises ValueError, RecursionError."""
+    documents = [exact_json.loads(record.value or b"")]
+    if isinstance(record, Respelled):
+        documents.append(exact_json.loads(record.earlier().value or b""))
+    return documents

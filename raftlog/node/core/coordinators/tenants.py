@@ -1,0 +1,80 @@
+"""The tenants of the coordinator runtime: the group, transaction and share coordinators.
+
+The work that they do outside their shards is in `node/broker/coordinators`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from raftlog.base.ids import (
+    GROUP_METADATA_TOPIC,
+    INTERNAL_TOPICS,
+    SHARE_STATE_TOPIC,
+    TRANSACTION_STATE_TOPIC,
+    TopicName,
+)
+from raftlog.base.protocol.acls import ResourceType
+from raftlog.node.core.coordinators.groups import codec
+from raftlog.node.core.coordinators.groups.shard import GroupShard
+from raftlog.node.core.coordinators.shard import InternalTopic, Tenant
+from raftlog.node.core.coordinators.share import records as share_records
+from raftlog.node.core.coordinators.share.shard import ShareShard
+from raftlog.node.core.coordinators.transactions import records
+from raftlog.node.core.coordinators.transactions.shard import TransactionShard
+
+GROUPS: Final = Tenant(
+    topic=GROUP_METADATA_TOPIC,
+    topic_settings=lambda settings: InternalTopic(
+        settings.offsets_topic_num_partitions,
+        settings.offsets_topic_replication_factor,
+        settings.offsets_topic_segment_bytes,
+    ),
+    key_type=0,
+    resource_type=ResourceType.GROUP,
+    new_shard=GroupShard,
+    encode=codec.encode,
+    decode=codec.decode,
+    encode_in_steps=codec.encode_in_steps,
+    decode_in_steps=codec.decode_in_steps,
+)
+TRANSACTIONS: Final = Tenant(
+    topic=TRANSACTION_STATE_TOPIC,
+    topic_settings=lambda settings: InternalTopic(
+        settings.transaction_state_log_num_partitions,
+        settings.transaction_state_log_replication_factor,
+        settings.transaction_state_log_segment_bytes,
+        settings.transaction_state_log_min_isr,
+    ),
+    key_type=1,
+    resource_type=ResourceType.TRANSACTIONAL_ID,
+    new_shard=TransactionShard,
+    encode=records.encode,
+    decode=records.decode,
+    encode_in_steps=records.encode_in_steps,
+    decode_in_steps=records.decode_in_steps,
+)
+SHARE_STATES: Final = Tenant(
+    topic=SHARE_STATE_TOPIC,
+    topic_settings=lambda settings: InternalTopic(
+        settings.share_coordinator_state_topic_num_partitions,
+        settings.share_coordinator_state_topic_replication_factor,
+        settings.share_coordinator_state_topic_segment_bytes,
+        settings.share_coordinator_state_topic_min_isr,
+        is_compacted=False,
+    ),
+    key_type=2,
+    resource_type=None,
+    new_shard=ShareShard,
+    encode=share_records.encode,
+    decode=share_records.decode,
+    newest_only=False,
+    needs_records_below=lambda shard, offset: (
+        bool(shard.states) and shard.first_needed_offset < offset
+    ),
+)
+TENANTS: Final[Mapping[TopicName, Tenant[Any]]] = {
+    tenant.topic: tenant for tenant in (GROUPS, TRANSACTIONS, SHARE_STATES)
+}
+assert TENANTS.keys() == INTERNAL_TOPICS

@@ -1,0 +1,90 @@
+"""The rows that Live adds to the list of a topic's records. `static/records.js` polls for them.
+
+A poll reads the newest records first, because it could never catch up with a fast topic otherwise.
+It reports every record that it passes over, so the list is complete or shows a gap.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from raftlog.base.codes import Code
+from raftlog.base.text.display import offsets_text
+from raftlog.clients.client.errors import NotFound
+from raftlog.clients.records.batch_fetcher.single_fetch import Skipped
+from raftlog.clients.records.record_reader.ranges import Bounds
+
+from ..damage import notes_on
+from ..decoding import decoder_of
+from ..page import cluster_of, linked, render_aside
+from ..rows import Rows
+from .records import bounds_for, ends_of, parse_query, read, table_of, topic_id_of
+
+RECORDS_PER_POLL: Final = 200
+POLL_S: Final = 1.0
+
+
+async def newer(request: Request) -> Response:
+    """Render the rows from the offsets in `after` on. Raises ClientError."""
+    query = parse_query(request)
+    cluster = cluster_of(request)
+    _, bounds = await cluster.ask(bounds_for, query)
+    shown_id = request.query_params.get("topic_id")
+    if shown_id and shown_id != await cluster.ask(topic_id_of, query.topic):
+        raise NotFound(
+            Code.UNKNOWN_TOPIC_ID,
+            f"topic {query.topic} was deleted and created again: reload the page",
+        )
+
+    rows = Rows(await decoder_of(request, query.topic), query.columns)
+    skipped: list[Skipped] = []
+    found = await read(
+        request,
+        # Any value of `before` makes the query read the newest records first.
+        query._replace(before={}),
+        bounds,
+        count=RECORDS_PER_POLL,
+        seconds=POLL_S,
+        rows=rows,
+        on_skipped=skipped.append,
+    )
+    table = await cluster.run(lambda _session: table_of(request, query, found, rows))
+    return await render_aside(
+        request,
+        "pages/record_rows.html",
+        topic={"topic": query.topic},
+        query=query,
+        found=found,
+        odd={},
+        ends=ends_of(bounds),
+        unread=sum(max(0, end - start) for start, end in found.rest.values()),
+        unread_link=linked(request, topic_id=None, after=None, before=ends_of(found.rest)),
+        notes=[*query.notes, *notes_on(skipped), *notes_on_removed(query.after or {}, bounds)],
+        **table,
+    )
+
+
+def notes_on_removed(after: Mapping[int, int], bounds: Bounds) -> list[str]:
+    """Return one line for each partition whose log does not contain the position of Live."""
+    notes = []
+    for key, (start, end) in sorted(bounds.items()):
+        position = after.get(key.partition, start)
+        if position < start:
+            notes.append(
+                f"Offsets {offsets_text(position, start)} of partition {key.partition} "
+                "were deleted before Live could read them."
+            )
+        elif position > end:
+            notes.append(
+                f"The end of partition {key.partition} went back from offset {position} to {end}. "
+                "Reload the page to see the records that it has."
+            )
+    return notes
+
+
+ROUTES: Final = (Route("/topics/{topic}/newer", newer),)

@@ -1,0 +1,85 @@
+"""The list of quotas of users, clients and addresses, and the form that changes them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+
+from raftlog.base.protocol.quotas import QuotaKey
+from raftlog.clients.admin.connected import connect
+from raftlog.clients.admin.quotas import QuotaAdmin, owner_of, quota_value
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import InvalidArgument
+
+from ..access import Hidden, seen
+from ..page import changed, done, form_of, render
+from ..shown import check_unchanged
+
+PATH: Final = "/access/quotas"
+MEANINGS: Final = {
+    QuotaKey.PRODUCE: "Bytes written per second, on each node",
+    QuotaKey.FETCH: "Bytes read per second, on each node",
+    QuotaKey.REQUEST: "Percent of a node's time",
+    QuotaKey.MUTATION: "Partitions created and deleted per second",
+    QuotaKey.CONNECTION: "New connections per second, only for addresses",
+}
+
+
+async def quotas(request: Request) -> Response:
+    found = await seen(
+        request,
+        "quotas",
+        lambda brokers: connect(QuotaAdmin, brokers).list_quotas(),
+        operation="describe-configs",
+    )
+    reason = found if isinstance(found, Hidden) else None
+    rows = [] if isinstance(found, Hidden) else found
+    return render(
+        request,
+        "pages/quotas.html",
+        tab="Quotas",
+        rows=rows,
+        reason=reason,
+        meanings=MEANINGS,
+        given=request.query_params,
+    )
+
+
+async def change(request: Request) -> Response:
+    """Set or remove a quota."""
+    fields = {name: value.strip() for name, value in (await form_of(request)).items()}
+    key = fields.get("quota", "")
+    user, client_id, ip = (fields.get(name) or None for name in ("user", "client_id", "ip"))
+    try:
+        owner = owner_of(user, client_id, ip)
+        if not owner:
+            raise InvalidArgument(
+                "name a user, a client or an address; * means each one without a quota"
+            )
+        value = (
+            None if fields.get("action") == "remove" else quota_value(key, fields.get("value", ""))
+        )
+    except InvalidArgument as error:
+        return done(PATH, problem=str(error))
+    whose = ", ".join(f"{kind} {name}" for kind, name in owner.items())
+    notice = f"{key} of {whose} is {'removed' if value is None else f'{value:,.10g}'}"
+
+    def do(brokers: Brokers) -> None:
+        quotas, unset = ({}, [key]) if value is None else ({key: value}, [])
+        admin = connect(QuotaAdmin, brokers)
+        if value is None:
+            values = {
+                (row.user, row.client_id, row.ip, row.name): str(row.value)
+                for row in admin.list_quotas()
+            }
+            present = values.get((user, client_id, ip, key), "")
+            check_unchanged(fields.get("shown"), present, f"{key} of {whose} has changed")
+        admin.alter_quotas(user=user, client_id=client_id, ip=ip, quotas=quotas, unset=unset)
+
+    return await changed(request, PATH, notice, do)
+
+
+ROUTES: Final = (Route(PATH, quotas), Route(PATH, change, methods=["POST"]))

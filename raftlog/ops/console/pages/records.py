@@ -1,0 +1,466 @@
+"""The list of a topic's records, and their export.
+
+A page has the newest or oldest records, or those from a time or an offset on. It can have an end
+time and filters. The URL has all choices, so it can be shared:
+`/topics/orders?from=-10m&where=customer.id=7`.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+from starlette.routing import Route
+
+from raftlog.base.ids import TopicPartition, format_uuid
+from raftlog.base.text.times import TIMESTAMP_MS_MAX
+from raftlog.clients.admin.queries.offsets import OffsetChoice, bounds_of, choose_offsets, require
+from raftlog.clients.admin.queries.partitions import Choice, choose_partitions, parse_numbers
+from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.records.batch_fetcher.single_fetch import Skipped
+from raftlog.clients.records.record_reader.field_names import FieldNames
+from raftlog.clients.records.record_reader.filters import compile_filter
+from raftlog.clients.records.record_reader.ranges import Bounds
+from raftlog.clients.records.record_reader.reader import Events
+from raftlog.clients.records.text.csv_output import CSV_HEADER, csv_record
+from raftlog.clients.records.text.output_formats import json_line
+from raftlog.clients.records.text.record_types import Consumed
+from raftlog.pipelines.pipeline.results import has_versions
+
+from ..csv_files import marked_stream
+from ..damage import notes_on
+from ..decoding import decoder_of, marks_of
+from ..fields import (
+    FIELDS_MAX,
+    SHOWN_AT_FIRST,
+    change_columns,
+    change_in,
+    csv_fields,
+    csv_header,
+    numeric,
+    offered,
+)
+from ..odd import odd_records
+from ..page import cluster_of, if_possible, linked, render_aside
+from ..reading import Found, decode_offsets, encode_offsets, read_page, size_of
+from ..rows import Rows
+from ..typed_times import parse_typed_time
+
+RECORDS_PER_PAGE: Final = 50
+# After this time, the page shows what was found and a link to continue.
+SEARCH_S: Final = 3.0
+KIND_S: Final = 30.0
+NEWEST: Final = "newest"
+OLDEST: Final = "oldest"
+# The intended size of one chunk of an export.
+EXPORTED_BYTES: Final = 4_000_000
+EXPORTED_MAX: Final = 5000
+FORMS: Final = {"csv": "text/csv; charset=utf-8", "jsonl": "application/x-ndjson"}
+# The longest search text, condition or list of partitions that the form accepts.
+FIELD_CHARS_MAX: Final = 1000
+# How errors name the arguments of `compile_filter`.
+LABELS: Final = {"grep": "Text:", "where": "Field:"}
+WHOLE_NUMBER: Final = re.compile(r"[0-9]{1,30}|[0-9]{1,3}(,[0-9]{3}){1,9}")
+
+
+class Query(NamedTuple):
+    """The records that the URL of a page selects.
+
+    `before` and `after` have, by partition, the offsets at which the adjacent page ends. They are a
+    position within the records that the other fields select.
+    """
+
+    topic: str
+    start: str = NEWEST  # Or OLDEST: the end of the selected records at which the list begins.
+    times_ms: range | None = None  # None: any time.
+    offset: int | None = None
+    partitions: tuple[int, ...] | None = None
+    before: Mapping[int, int] | None = None
+    after: Mapping[int, int] | None = None
+    is_wanted: Callable[[Consumed], bool] | None = None  # None: all of them.
+    notes: Sequence[str] = ()  # About records that the filter could not read.
+    names: FieldNames | None = None  # The fields that the filter has looked for.
+    columns: tuple[str, ...] = ()  # The fields that the user has chosen.
+    is_committed: bool = False  # True leaves out the records of aborted and open transactions.
+
+    @property
+    def is_newest_first(self) -> bool:
+        return self.before is not None or (self.after is None and self.start == NEWEST)
+
+    @property
+    def has_end(self) -> bool:
+        return self.times_ms is not None and self.times_ms.stop < TIMESTAMP_MS_MAX
+
+    @property
+    def is_search(self) -> bool:
+        """True if many records may have to be read to find a few."""
+        return self.has_end or self.is_wanted is not None
+
+
+def parse_query(request: Request, topic: str = "") -> Query:
+    """Parse the query parameters, by default for the topic in the path. Raises InvalidArgument."""
+    given = {name: value.strip() for name, value in request.query_params.items() if value.strip()}
+    key = given.get("key")
+    text = given.get("text")
+    where = given.get("where")
+    offset = whole_number(given["offset"], "Offset") if "offset" in given else None
+    is_from_newest = offset is None and given.get("from", NEWEST).lower() == NEWEST
+    try:
+        before, after = (
+            decode_offsets(given[name]) if name in given else None for name in ("before", "after")
+        )
+    except ValueError:
+        raise InvalidArgument("an offset is a whole number") from None
+    for name in ("text", "where", "partition"):
+        if len(given.get(name, "")) > FIELD_CHARS_MAX:
+            raise InvalidArgument(f"the field {name} has more than {FIELD_CHARS_MAX:,} characters")
+    if re.search(r"\d{10}", given.get("partition", "")):
+        raise InvalidArgument("a partition has at most 9 digits")
+    columns = tuple(dict.fromkeys(filter(None, request.query_params.getlist("column"))))
+    if len(columns) > FIELDS_MAX:
+        raise InvalidArgument(f"at most {FIELDS_MAX} columns can be chosen")
+
+    notes: list[str] = []
+    partitions = parse_numbers(given["partition"]) if "partition" in given else None
+    names = FieldNames()
+    is_wanted = None
+    if key or text or where:
+        is_wanted = compile_filter(
+            key=key,
+            grep=None if text is None else pattern_of(text),
+            where=[where] if where else None,
+            spell=LABELS.__getitem__,
+            note=notes.append,
+            names=names,
+        )
+    return Query(
+        topic=topic or request.path_params["topic"],
+        start=NEWEST if is_from_newest else OLDEST,
+        times_ms=times_of(given),
+        offset=offset,
+        partitions=partitions,
+        before=before,
+        after=after,
+        is_wanted=is_wanted,
+        notes=notes,
+        names=names,
+        columns=columns,
+    )
+
+
+def whole_number(text: str, label: str) -> int:
+    """Parse `1200` or `1,200`. Raises InvalidArgument."""
+    if not WHOLE_NUMBER.fullmatch(text):
+        raise InvalidArgument(f"{label}: {text[:100]!r} is not a whole number such as 1200")
+    return int(text.replace(",", ""))
+
+
+def times_of(given: Mapping[str, str]) -> range | None:
+    """Return the timestamps between From and Until, or None for all. Raises InvalidArgument."""
+    start = given.get("from", NEWEST)
+    has_start = start.lower() not in (NEWEST, OLDEST)
+    start_ms = parse_typed_time(start, "From:") if has_start else 0
+    if "until" not in given:
+        return range(start_ms, TIMESTAMP_MS_MAX) if has_start else None
+    end_ms = parse_typed_time(given["until"], "Until:")
+    if has_start and end_ms <= start_ms:
+        raise InvalidArgument(f"Until ({given['until']}) must be later than From ({start})")
+    return range(start_ms, end_ms)
+
+
+def pattern_of(text: str) -> str:
+    """Return a case-insensitive regular expression for this text.
+
+    It also matches JSON escapes, such as `\\u00fc` for ü.
+    """
+    return "(?i)" + "".join(
+        re.escape(letter) if letter.isascii() else either_case(letter) for letter in text
+    )
+
+
+def either_case(letter: str) -> str:
+    """Return a pattern for both cases of a non-ASCII letter, which `(?i)` misses in bytes."""
+    found = [
+        form for form in dict.fromkeys((letter, letter.lower(), letter.upper())) if len(form) == 1
+    ]
+    return "(?:" + "|".join(f"{form}|{re.escape(json.dumps(form)[1:-1])}" for form in found) + ")"
+
+
+def bounds_for(brokers: Brokers, query: Query) -> tuple[int, dict[TopicPartition, tuple[int, int]]]:
+    """Return the topic's number of partitions, and the offset range to read in each.
+
+    Raises ClientError.
+    """
+    metadata = brokers.retry(lambda: brokers.metadata([query.topic]))
+    total = len(choose_partitions(metadata, [Choice(query.topic)]))
+    partitions = choose_partitions(metadata, [Choice(query.topic, query.partitions)])
+    found = bounds_of(brokers, partitions, is_committed=query.is_committed)
+    # A time gives no end offset, because records with earlier timestamps can follow at any offset.
+    at_time: Mapping[TopicPartition, int] = {}
+    if query.times_ms is not None and query.times_ms.start:
+        chosen = OffsetChoice(time_ms=query.times_ms.start)
+        at_time = require(choose_offsets(brokers, partitions, chosen, committed={}))
+
+    bounds = {}
+    for key, (start, end) in found.items():
+        start = max(start, at_time.get(key, 0), min(query.offset or 0, end))
+        if query.before is not None:
+            end = min(end, query.before.get(key.partition, end))
+        elif query.after is not None:
+            start = max(start, query.after.get(key.partition, start))
+        bounds[key] = start, end
+    return total, bounds
+
+
+async def records(request: Request) -> Response:
+    query = parse_query(request)
+    cluster = cluster_of(request)
+    partitions, bounds = await cluster.ask(bounds_for, query)
+    rows = Rows(await decoder_of(request, query.topic), query.columns)
+    skipped: list[Skipped] = []
+    found = await read(
+        request,
+        query,
+        bounds,
+        count=RECORDS_PER_PAGE,
+        seconds=SEARCH_S,
+        rows=rows,
+        on_skipped=skipped.append,
+    )
+    if query.names and (problem := query.names.problem(without_json="Search for a text instead")):
+        query = query._replace(notes=[*query.notes, f"There is {problem}"])
+    table = await cluster.run(lambda _session: table_of(request, query, found, rows))
+    return await render_aside(
+        request,
+        "pages/records.html",
+        topic={"topic": query.topic},
+        topic_id=await cluster.ask(topic_id_of, query.topic),
+        query=query,
+        given=request.query_params,
+        # Live would pass over the records that a moving end, such as `-1m`, selects only later.
+        can_be_live=query.is_newest_first and query.before is None and not query.has_end,
+        partitions=partitions,
+        found=found,
+        damage=notes_on(skipped),
+        **table,
+        marks=await marks_of(
+            request,
+            query.topic,
+            [rows.format(record) for record in found.records if record.value is not None],
+        ),
+        has_versions=await is_versioned(request, query.topic, rows),
+        # A delete differs from the other events, but nothing is wrong with it.
+        odd={} if table["has_changes"] else odd_records(found.records),
+        left=sum(max(0, end - start) for start, end in found.rest.values()),
+        older=older_than(request, query, bounds, found),
+        newer=newer_than(request, query, bounds, found),
+        ends=ends_of(bounds),
+    )
+
+
+async def is_versioned(request: Request, topic: str, rows: Rows | None = None) -> bool:
+    """True for the target of a window or a view. `rows` has seen some of its records."""
+
+    def ask(brokers: Brokers) -> bool:
+        _, bounds = bounds_for(brokers, Query(topic, is_committed=True))
+        offsets = {key.partition: range(*each) for key, each in bounds.items()}
+        return has_versions(brokers, topic, offsets, Events())
+
+    return (rows is None or rows.has_window_header) and bool(
+        await if_possible(cluster_of(request).known(("versions", topic), ask, fresh_s=KIND_S))
+    )
+
+
+def topic_id_of(brokers: Brokers, topic: str) -> str:
+    """Return the id by which Live tells a topic from a later one with the same name."""
+    (found,) = brokers.retry(lambda: brokers.metadata([topic])).topics
+    return "" if found.topic_id is None else format_uuid(found.topic_id)
+
+
+def table_of(request: Request, query: Query, found: Found, rows: Rows) -> dict[str, Any]:
+    """Return what the templates need for the columns.
+
+    Unless the user has chosen, fields are shown if most values have them.
+    """
+    objects = [cells for record in found.records if (cells := rows.cells(record)) is not None]
+    fields = offered(objects)
+    is_usual = 2 * len(objects) > sum(record.value is not None for record in found.records)
+    has_changes = is_usual and 2 * sum(bool(change_in(cells)) for cells in objects) > len(objects)
+    if request.query_params.get("view") == "whole":
+        columns = []
+    elif query.columns:
+        columns = list(query.columns)
+    elif has_changes:
+        columns = change_columns(objects)
+    else:
+        columns = fields[:SHOWN_AT_FIRST] if is_usual else []
+    return {
+        "columns": columns,
+        "fields": list(dict.fromkeys(columns + fields)),
+        "numeric": numeric(objects, columns),
+        "cells_of": rows.cells,
+        "has_changes": has_changes,
+        "change_in": change_in,
+    }
+
+
+async def read(
+    request: Request,
+    query: Query,
+    bounds: Bounds,
+    *,
+    count: int,
+    seconds: float,
+    may_exceed: bool = False,
+    rows: Rows | None = None,
+    on_skipped: Callable[[Skipped], object] | None = None,
+) -> Found:
+    """Read whole records, or shortened ones for `rows`. Raises ClientError."""
+    return await cluster_of(request).run(
+        read_page,
+        bounds,
+        count=count,
+        is_newest_first=query.is_newest_first,
+        times_ms=query.times_ms,
+        is_wanted=query.is_wanted,
+        decode=await decoder_of(request, query.topic) if rows is None else rows.decode,
+        shorten=None if rows is None else rows.shorten,
+        is_committed=query.is_committed,
+        on_skipped=on_skipped,
+        seconds=seconds,
+        may_exceed=may_exceed,
+    )
+
+
+async def export(request: Request) -> Response:
+    """Whole records as a file."""
+    query = parse_query(request)
+    form = request.path_params["form"]
+    if form not in FORMS:
+        raise HTTPException(404)
+    if form == "csv":
+        return await download(request, query, form, CSV_HEADER, csv_record)
+    return await download(request, query, form, b"", json_line)
+
+
+async def export_columns(request: Request) -> Response:
+    """The chosen fields as a CSV file."""
+    query = parse_query(request)
+    if not query.columns:
+        raise InvalidArgument("choose the columns to export")
+    return await download(
+        request,
+        query,
+        "csv",
+        csv_header(query.columns),
+        lambda record: csv_fields(record, query.columns),
+    )
+
+
+async def download(
+    request: Request, query: Query, form: str, header: bytes, line_of: Callable[[Consumed], bytes]
+) -> Response:
+    """Return the committed records of a query as a file, which is written while they are read.
+
+    The file is the same from each page of a list. It begins with the oldest record, so that an
+    import repeats the history.
+    """
+    query = query._replace(is_committed=True, before=None, after=None)
+    wanted = request.query_params.get("count", "")
+    count = whole_number(wanted, "count") if wanted else None
+    _, bounds = await cluster_of(request).ask(bounds_for, query)
+
+    async def chunks() -> AsyncIterator[bytes]:
+        chosen = bounds
+        if count is not None and query.is_newest_first:
+            # Read backwards first, to find the offsets at which the newest records begin.
+            async for found in pages_of(request, query, bounds, count):
+                chosen = {key: (found.rest[key][1], end) for key, (_, end) in bounds.items()}
+                yield b""  # This lets the response begin, and notice a browser that has left.
+        async for found in pages_of(request, query._replace(start=OLDEST), chosen, count):
+            yield await cluster_of(request).run(lines_of, found.records, line_of)
+
+    async def whole() -> AsyncIterator[bytes]:
+        yield header + first
+        async for chunk in later:
+            yield chunk
+
+    later = chunks()
+    # Read the first chunk before responding. Once the download has begun, no error page can be
+    # shown.
+    first = await anext(later, b"")
+    headers = {"Content-Disposition": f'attachment; filename="{query.topic}.{form}"'}
+    content = marked_stream(whole()) if form == "csv" else whole()
+    return StreamingResponse(content, media_type=FORMS[form], headers=headers)
+
+
+async def pages_of(
+    request: Request, query: Query, bounds: Bounds, count: int | None
+) -> AsyncIterator[Found]:
+    """Yield the first `count` whole records of a query, or all, in pages. Raises ClientError."""
+    size = RECORDS_PER_PAGE
+    while count is None or count > 0:
+        found = await read(
+            request,
+            query,
+            bounds,
+            count=size if count is None else min(size, count),
+            seconds=SEARCH_S,
+            may_exceed=count is None,  # Otherwise, the next page reads half of them again.
+        )
+        yield found
+        if found.is_complete:
+            return
+        bounds = found.rest
+        count = None if count is None else count - len(found.records)
+        if found.records:
+            # A page is held in memory, so it has fewer records if they are large.
+            size_bytes = sum(map(size_of, found.records))
+            fitting = EXPORTED_BYTES * len(found.records) // max(size_bytes, 1)
+            size = min(max(fitting, RECORDS_PER_PAGE), EXPORTED_MAX)
+
+
+def lines_of(
+    _session: object, found: list[Consumed], line_of: Callable[[Consumed], bytes]
+) -> bytes:
+    return b"".join(map(line_of, found))
+
+
+def ends_of(bounds: Bounds) -> str:
+    return encode_offsets({key: end for key, (_, end) in bounds.items()})
+
+
+def older_than(request: Request, query: Query, bounds: Bounds, found: Found) -> str | None:
+    """The address of the page with older records, None if there are none."""
+    if query.is_newest_first:
+        return None if found.is_complete else neighbour(request, before=ends_of(found.rest))
+    starts = {key: start for key, (start, _) in bounds.items()}
+    has_older = query.after is not None and any(starts.values())
+    return neighbour(request, before=encode_offsets(starts)) if has_older else None
+
+
+def newer_than(request: Request, query: Query, bounds: Bounds, found: Found) -> str | None:
+    """The address of the page with newer records, None if this one has the newest."""
+    if query.is_newest_first:
+        return neighbour(request, after=ends_of(bounds)) if query.before is not None else None
+    starts = {key: start for key, (start, _) in found.rest.items()}
+    return None if found.is_complete else neighbour(request, after=encode_offsets(starts))
+
+
+def neighbour(request: Request, **place: str) -> str:
+    """Return the link to the same query with another position."""
+    cleared = {"before": None, "after": None}
+    return linked(request, **(cleared | place))
+
+
+ROUTES: Final = (
+    Route("/topics/{topic}", records),
+    Route("/topics/{topic}/export.{form}", export),
+    Route("/topics/{topic}/columns.csv", export_columns),
+)

@@ -1,0 +1,138 @@
+"""PURE: what the syntax tree of a query tells. The nodes are those of `json_serialize_sql`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from raftlog.clients.client.errors import InvalidArgument
+from raftlog.pipelines.tables.query_uses import Node, select_lists
+from raftlog.pipelines.tables.sql.tree import expressions_in
+
+Nodes: TypeAlias = Sequence[Node]
+
+CLOCK_FUNCTIONS: Final = frozenset(
+    {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}
+    | {"current_localtime", "current_localtimestamp"}
+)
+# These need no parentheses, so the parser takes them for columns.
+CLOCK_KEYWORDS: Final = frozenset(
+    {"current_date", "current_time", "current_timestamp", "localtime", "localtimestamp"}
+)
+
+
+def has_star(nodes: Nodes) -> bool:
+    return any(node.get("class") == "STAR" for node in nodes)
+
+
+def selected_names(nodes: Nodes) -> set[str]:
+    """Return the columns of the result that the outermost SELECT names, without those of a star.
+
+    Each part of a union counts as outermost.
+    """
+    (statement,) = nodes[-1]["statements"]  # The root is the last node.
+    return _names_in(select_lists(statement["node"]))
+
+
+def names_in_any_select(nodes: Nodes) -> set[str]:
+    """Return the columns that the query or a subquery selects by name."""
+    return _names_in(node.get("select_list", ()) for node in nodes)
+
+
+def defines(nodes: Nodes, column: str) -> bool:
+    """True if an alias, or the REPLACE or RENAME of a star, gives a value this name."""
+    return any(
+        node.get("alias") == column
+        or any(each["key"] == column for each in node.get("replace_list", ()))
+        or any(each["value"] == column for each in node.get("rename_list", ()))
+        for node in nodes
+    )
+
+
+def _names_in(lists: Iterable[Nodes]) -> set[str]:
+    return {
+        each["alias"] or each.get("column_names", [""])[-1]
+        for selected in lists
+        for each in selected
+    }
+
+
+def coalesced_names(nodes: Nodes) -> set[str]:
+    """Return the columns that stand in for each other in a `coalesce`, in lower case."""
+    return {each.get("column_names", [""])[-1].lower() for each in _alternatives(nodes)}
+
+
+def names_within_coalesce(nodes: Nodes) -> set[str]:
+    """Like `coalesced_names`, but also within expressions, as in `coalesce(eur, cents / 100)`."""
+    return {name for each in _alternatives(nodes) for name in _columns_in(each)}
+
+
+def _columns_in(node: Node) -> Iterator[str]:
+    yield from map(str.lower, node.get("column_names", [])[-1:])
+    for inner in expressions_in(node):
+        yield from _columns_in(inner)
+
+
+def _alternatives(nodes: Nodes) -> list[Node]:
+    return [
+        each
+        for node in nodes
+        if node.get("type") == "OPERATOR_COALESCE"
+        if sum(each["class"] != "CONSTANT" for each in node["children"]) > 1
+        for each in node["children"]
+    ]
+
+
+def aliases_of(nodes: Nodes, table: str) -> list[str]:
+    """Return the names that the query has for a table."""
+    return [
+        node["alias"] or node["table_name"]
+        for node in nodes
+        if node.get("type") == "BASE_TABLE" and node["table_name"].lower() == table.lower()
+    ]
+
+
+def uses_unnamed_columns(nodes: Nodes) -> bool:
+    """True if the query takes columns without a star or a name, as `to_json(clicks)` does."""
+    tables = [node for node in nodes if node.get("type") == "BASE_TABLE"]
+    aliases = {(table["alias"] or table["table_name"]).lower() for table in tables}
+    if any(table.get("column_name_alias") for table in tables):  # from clicks c(a, b)
+        return True
+    return any(
+        node.get("class") == "POSITIONAL_REFERENCE"
+        or node.get("ref_type") == "NATURAL"
+        or node.get("type") == "PIVOT"  # It groups by all other columns.
+        or (node.get("class") == "COLUMN_REF" and node["column_names"][-1].lower() in aliases)
+        or _receiver_of(node) in aliases
+        for node in nodes
+    )
+
+
+def refuse_clock(nodes: Nodes) -> None:
+    """Raise InvalidArgument if the query uses the current time."""
+    if name := clock_among(nodes):
+        raise InvalidArgument(
+            f"the query uses {name}, so its answer would depend on when a step runs; "
+            "use the records' _timestamp"
+        )
+
+
+def clock_among(nodes: Nodes) -> str | None:
+    """Return the first function with which the query uses the current time."""
+    return next(filter(None, map(_clock_in, nodes)), None)
+
+
+def _clock_in(node: Mapping[str, Any]) -> str | None:
+    if node.get("class") == "COLUMN_REF":
+        name = str(node["column_names"][0]).lower()
+        return name if name in CLOCK_KEYWORDS else None
+    name = str(node.get("function_name")).lower()
+    if name == "age" and len(node["arguments"]) + bool(_receiver_of(node)) == 1:
+        return "age with one argument"  # It counts up to today.
+    return name if name in CLOCK_FUNCTIONS | CLOCK_KEYWORDS else None
+
+
+def _receiver_of(node: Mapping[str, Any]) -> str | None:
+    """Return `user` for `user.to_json()`. The parser takes such a first argument for a schema."""
+    name = str(node.get("schema", "")).lower() if "function_name" in node else ""
+    return None if name in ("", "main") else name

@@ -1,0 +1,275 @@
+"""Decides when the columns of a table change.
+
+New fields always add columns. A change of a type or a name rewrites all rows. A guessed type
+widens at any size, because its records would otherwise be left out. The sink makes other changes
+automatically only while the table is young. After that, the user must declare the type.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from itertools import chain
+from typing import Final, NamedTuple
+
+import pyarrow as pa
+
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.records.schemas.declared_types import Place, text_of_place
+from raftlog.pipelines.tables import SAMPLE_DEFAULT
+from raftlog.pipelines.tables.columns import HEADERS
+from raftlog.pipelines.tables.declared import Wanted, as_option
+from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
+from raftlog.pipelines.tables.formats.places import simple_types, type_at
+from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
+
+from ..stores.layout import Layout
+from ..stores.store import Store
+from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
+from .reading import Growth, LayoutReader, RowMisfit, advice_for, several_types
+from .retyping import Change, changed_partition_column, changes_between, retyped_rows
+from .widening import widenings
+
+# The same number of records decides the types, whether they arrive at once or one by one.
+YOUNG_ROWS_MAX: Final = SAMPLE_DEFAULT
+# The maximum rounds of widening for one chunk. Each round decodes the chunk again.
+WIDENINGS_MAX: Final = 100
+
+
+class Fitted(NamedTuple):
+    """Decoded records.
+
+    `conflict_row` is the index of the first record whose schema has a type that its column can't
+    hold, or None.
+    """
+
+    rows: pa.RecordBatch
+    conflict_row: int | None
+
+
+class ColumnChoice:
+    """Adapts the layout of one table to its records.
+
+    A rewrite converts only committed rows. So the rows in memory are committed first, and only
+    then does `_obstacle` check that every row can take the new layout.
+
+    The methods raise ClientError and Overtaken.
+    """
+
+    def __init__(
+        self,
+        reader: LayoutReader,
+        store: Store,
+        *,
+        change: Callable[[Layout], None],
+        commit: Callable[[], None],
+        warn: Callable[[str], None],
+        on_renaming: Callable[[Place, Place, str], None],
+    ) -> None:
+        """`change` commits a layout and passes it to the reader. `commit` commits buffered rows."""
+        self._reader = reader
+        self._store = store
+        self._change = change
+        self._commit = commit
+        self._warn = warn
+        self._on_renaming = on_renaming
+        self._warn_once = cache(warn)
+        self._is_large = False
+        self._has_warned_of_fields = False
+        # The changes of guessed types that a row prevents. To find that out reads a whole column.
+        self._refused: set[tuple[Change, ...]] = set()
+
+    def create(self, layout: Layout) -> None:
+        """Create the table with its first layout."""
+        self._adopt(layout)
+
+    def declare(self, wanted: Wanted) -> None:
+        """Give an existing table the declared types."""
+        if not wanted.declaration:
+            return
+        declared = wanted.resolve(self._reader.find_registry)
+        self._reader.check_names(declared, self._reader.layout.values, self._warn)
+        layout = self._reader.layout.declaring(declared)
+        if (problem := self._obstacle(layout)) is not None:
+            raise ClientError(
+                f"{self._store.place}: {problem}; declare another type, or fill a new table"
+            )
+        self._adopt(layout)
+
+    def fit(self, raw: pa.RecordBatch) -> Fitted | None:
+        """Give the table the columns that these records need, and decode the records.
+
+        Return None if the new columns change the size limits of a chunk. The caller must then read
+        the records again.
+        """
+        if (layout := self._layout_with_fields(raw)) is not None:
+            self._adopt(layout)
+            return None
+
+        before = self._reader.table
+        rows = before.decoded(raw)
+        if (growth := self._reader.growth(raw, rows)) is not None:
+            self._grow(growth)
+        table = self._reader.table
+        if (before.rows_max, before.part_bytes) != (table.rows_max, table.part_bytes):
+            return None
+        if table is not before:
+            rows = table.decoded(raw)
+        self._warn_of_hidden_fields(raw)
+
+        misfits = list(self._reader.misfits(raw, rows))
+        for _ in range(WIDENINGS_MAX):
+            if not self._widen(misfits):
+                break
+            rows = self._reader.table.decoded(raw)
+            misfits = list(self._reader.misfits(raw, rows))
+        conflict_rows = (each.row for each in misfits if each.misfit.is_evolved)
+        return Fitted(rows, min(conflict_rows, default=None))
+
+    def _layout_with_fields(self, raw: pa.RecordBatch) -> Layout | None:
+        """Return a layout with fields for a young table of text or bytes, or None for no change.
+
+        The cheap checks come first, because a table of text runs them for every chunk.
+        """
+        layout = self._reader.layout
+        if not layout.values.is_whole or not layout.may_widen or self._is_large:
+            return None
+        is_partitioned_by_value = any(field.column == VALUE for field in layout.partition_by)
+        if layout.values.declared or is_partitioned_by_value or not may_have_fields(raw):
+            return None
+        self._is_large = self._store.row_count() >= YOUNG_ROWS_MAX
+        if self._is_large or self._reader.layout_with_fields([raw]) is None:
+            return None
+        if not self._is_young():  # This commits, so the table then has all earlier rows.
+            return None
+        earlier = map(records_in, self._store.tables([VALUE, HEADERS]))
+        return self._reader.layout_with_fields(chain(earlier, [raw]))
+
+    def _warn_of_hidden_fields(self, raw: pa.RecordBatch) -> None:
+        """Warn once if values with fields go into the column `value`."""
+        layout = self._reader.layout
+        if self._has_warned_of_fields or not layout.values.is_whole:
+            return
+        may_get_fields = layout.may_widen and not self._is_large
+        is_text = type_at(layout.values.type, (VALUE,)) == pa.string()
+        if not may_get_fields and seem_to_be_objects(raw):
+            change = "are JSON objects now, but the first ones were not"
+        elif is_text and seem_to_have_schemas(raw):
+            change = "seem to have a schema now, but the first ones were text"
+        else:
+            return
+        self._has_warned_of_fields = True
+        self._warn(
+            f"{self._store.place}: the values {change}, so the table has only the column value; "
+            "to get their fields, fill a new table"
+        )
+
+    def _grow(self, growth: Growth) -> None:
+        """Adopt the best layout if it needs no rewrite or the table allows one.
+
+        Otherwise, only add columns.
+        """
+        fields_before = self._reader.layout.values.type
+        needs_rewrite = growth.best != growth.additive
+        if not needs_rewrite or (self._is_young() and self._obstacle(growth.best) is None):
+            self._adopt(growth.best)
+            not_renamed = growth.declared_renamings
+        else:
+            self._adopt(growth.additive)
+            not_renamed = growth.declared_renamings + growth.renamings
+        for outer, old, new in not_renamed:
+            warning = (
+                f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
+                f"{new}; the old column stays, but gets no new values"
+            )
+            self._warn_once(warning)
+            # Later starts see the same schemas, and must not renew the problem for ever.
+            if type_at(fields_before, (*outer, new)) == UNKNOWN:
+                self._on_renaming((*outer, old), (*outer, new), warning)
+
+    def _widen(self, misfits: list[RowMisfit]) -> bool:
+        """Widen each column at most once, for its first misfit that a wider type would hold.
+
+        Return False if no column has changed. Otherwise the caller must decode the records again.
+        """
+        layout = before = self._reader.layout
+        # Each attempt reads the column from the table, so similar misfits share one attempt.
+        tried = set()
+        for _, part, misfit in misfits:
+            fields = layout.fields_of(part)
+            type_before = type_at(before.fields_of(part).type, misfit.place)
+            is_unchanged = type_at(fields.type, misfit.place) == type_before
+            attempt = (part, misfit.place, misfit.needed, type(misfit.value))
+            if attempt in tried or not is_unchanged:
+                continue
+            tried.add(attempt)
+            for wider_fields in widenings(fields, misfit):
+                wider = layout.with_fields(part, wider_fields)
+                if wider != layout and self._may_widen(wider, misfit):
+                    layout = wider
+                    break
+        self._adopt(layout)
+        return layout != before
+
+    def _may_widen(self, wider: Layout, misfit: Misfit) -> bool:
+        """In a large table, the sink stops at a schema's new type instead. That loses no record."""
+        if misfit.is_evolved:
+            return self._is_young() and self._obstacle(wider) is None
+        changes = tuple(changes_between(self._reader.layout, wider))
+        if changes in self._refused:
+            return False
+        self._commit()
+        if self._obstacle(wider) is None:
+            return True
+        self._refused.add(changes)
+        return False
+
+    def _is_young(self) -> bool:
+        """True if the sink may rewrite the table without the user's request.
+
+        This commits the buffered rows, so that they are counted.
+        """
+        if self._reader.layout.may_widen and not self._is_large:
+            self._commit()
+            self._is_large = self._store.row_count() >= YOUNG_ROWS_MAX
+        return self._reader.layout.may_widen and not self._is_large
+
+    def _obstacle(self, layout: Layout) -> str | None:
+        """Return why the committed rows can't take this layout, or None.
+
+        It reads the columns that would change.
+        """
+        if (column := changed_partition_column(self._reader.layout, layout)) is not None:
+            return f"the table is partitioned by {column}, so this column can't change"
+        changes = changes_between(self._reader.layout, layout)
+        in_table = [change.named(self._store.column_name) for change in changes]
+        for rows in self._store.tables([change.old_name for change in changes]):
+            try:
+                retyped_rows(in_table, rows)
+            except ValueError as error:
+                return str(error)
+        return None
+
+    def _adopt(self, layout: Layout) -> None:
+        """Commit a layout unless the table already has it.
+
+        Warn about each column that begins to store other values as text.
+        """
+        before = self._reader.layout
+        if layout == before and self._store.state is not None:
+            return
+        self._change(layout)
+        for place, kind in simple_types(layout.values.type):
+            old = type_at(before.values.type, place)
+            usual = self._reader.usual_types.get(place)
+            if kind == JSON != old and usual is not None and place not in layout.values.declared:
+                fix = as_option(declaration_of(place, usual))
+                self._warn(several_types(self._store.place, text_of_place(place), "JSON", fix))
+            if kind == MIXED != old:
+                fix = advice_for(layout, declaration_of(place, JSON))
+                for_numbers = advice_for(layout, declaration_of(place, pa.float64()))
+                self._warn(
+                    f"{self._store.place}: {text_of_place(place)} has strings, so its other "
+                    f"values are stored as text; choose a type, as with {fix}; "
+                    f"for numbers among words such as 'n/a': {for_numbers}"
+                )

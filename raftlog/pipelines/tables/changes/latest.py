@@ -1,0 +1,286 @@
+"""The table that results from a topic's changes, for `raftlog.read` and SQL."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Generator
+from contextlib import closing
+
+import msgspec
+import pyarrow as pa
+
+from raftlog.base.text.exact_json import dumps
+from raftlog.clients.client.errors import ClientError
+from raftlog.clients.records.record_reader.reader import Events
+from raftlog.clients.records.schemas.declared_types import Place
+
+from ..client import TableClient
+from ..columns import ERROR
+from ..declared import Wanted
+from ..decoding import null_word_warner
+from ..formats.types import JSON
+from ..guessed import left_out
+from ..query_uses import name_in_query
+from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
+from ..table import Cut, TopicTable, within
+from ..text_numbers import TextNumber, text_numbers_of
+from ..usual_types import UsualType
+from .arrow_rows import convert_rows, table_of
+from .captured import by_field, checked_definition, columns_of, has_whole_snapshot
+from .change import (
+    NO_FORM,
+    NO_HORIZON,
+    PLAIN,
+    Change,
+    NetChanges,
+    RowId,
+    guessed_fields,
+    split_key_warning,
+    unavailable_warning,
+)
+from .layout import ChangeLayout, Column, Naming, declared_kinds, is_of_kind
+from .meanings import meanings_of
+from .null_word_rows import clear_null_words
+from .open_decimals import NUMERIC_TEXT, doubles_warning, too_narrow, widened
+from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
+
+
+class LatestRows(TopicTable):
+    """The newest row of each key. It is held in memory, because any record can add a column.
+
+    As in any other topic's table, a value that does not fit is null, and its row has the reason.
+    Guessed numbers with other values among them are JSON. A captured table has the columns of its
+    definition.
+    """
+
+    def __init__(
+        self,
+        client: TableClient,
+        topic: Topic,
+        cut: Cut,
+        events: Events,
+        *,
+        registry: str | None,
+        wanted: Wanted,
+    ) -> None:
+        """Read the selected records. Raises ClientError."""
+        self.topic = topic
+        self._query = wanted.query
+        self.definition = checked_definition(client, topic, events.warn)
+        self._is_current = cut.until_ms is None  # An earlier state may have had other columns.
+        self._declared = by_field(declared_kinds(wanted), self.definition)
+        self._parser = ChangeParser(client, topic.name, registry)
+        self._parser.use(self._declared, has_fields=False)
+        self._parser.rename(self.definition.renamed_fields if self.definition else {})
+        self._net = NetChanges()
+        self._errors: dict[RowId, tuple[int, str]] = {}  # With the offset of the bad record.
+        self._horizon = NO_HORIZON
+        self._newest: list[Change] = []  # The last change with fields, for an empty table.
+        self._kinds: dict[str, str] = {}  # The kind of each field, even of replaced rows.
+        self._keyless_count = 0
+        self._usual_types: dict[Place, UsualType] = {}
+        with closing(Scanner(client.session(), topic, events)) as scanner:
+            for raw, _ in scanner.chunks(self._needed_offsets(cut)):
+                changes = self._parser.parse(within(raw, cut))
+                self._horizon = horizon_after(self._horizon, changes, topic, events.warn)
+                self._add(changes)
+        self._rows = self._table(events, wanted)
+        self.schema = self._rows.schema
+        guessed = guessed_fields(self._net.rows.values())
+        self._usual_types |= text_numbers_of(topic.name, self._rows, guessed, wanted)
+        del self._net, self._errors
+
+    def _needed_offsets(self, cut: Cut) -> Offsets:
+        """Begin at the latest snapshot, as a sink does. Earlier events may have outdated keys."""
+        if self.definition is None or not self._is_current:
+            return cut.offsets
+        snapshot = self.definition.snapshot
+        ends = {partition: kept.stop for partition, kept in self.topic.offsets.items()}
+        # The partitions that are not read need not have their part of the snapshot.
+        if not snapshot.is_read_at((snapshot.end_offsets or {}) | ends):
+            return cut.offsets
+        return {
+            partition: range(max(each.start, snapshot.start_offsets.get(partition, 0)), each.stop)
+            for partition, each in cut.offsets.items()
+        }
+
+    def _add(self, changes: list[Change]) -> None:
+        count = len(self.topic.offsets)
+        for change in changes:
+            if (problem := obstacle(change, partition_count=count)) is not None:
+                raise ClientError(
+                    f"{self.topic.name} has no latest rows, because of partition "
+                    f"{change.partition}, offset {change.offset}: {problem}"
+                )
+            if change.key is None:
+                self._keyless_count += not change.truncates_all
+            elif change.error is not None:
+                self._errors[change.partition, change.key] = (change.offset, change.error)
+                change.error = None
+                change.op = PLAIN
+                change.unavailable = ()
+            elif change.form.kinds:
+                self._newest = [change]
+        for form in dict.fromkeys([change.form for change in changes]):
+            self._kinds.update(form.kinds)
+        self._net.add(changes)
+
+    def _table(self, events: Events, wanted: Wanted) -> pa.Table:
+        changes = list(NetChanges(self._net.rows.values(), horizon=self._horizon).rows.values())
+        changes.sort(key=lambda change: (change.partition, change.offset))
+        # A query may ask for the words, as in `price <> 'n/a'`.
+        needed = {*wanted.uses.texts, *wanted.json_names}
+        clear_null_words(
+            changes,
+            ChangeLayout(is_upsert=True).declaring(self._declared, Naming()),
+            null_word_warner(self.topic.name, events.warn),
+            is_needed=lambda field: name_in_query((field,)) in needed,
+        )
+        newest = list(map(msgspec.structs.replace, self._newest))
+        layout = self._layout_for(changes, newest)
+        # Without a schema, a value that has replaced a placeholder is not in its row's form.
+        fields = {name for row in changes for name, value in row.row.items() if value is not None}
+        fields -= {column.field for column in layout.columns}
+        kept = {name: kind for name, kind in self._kinds.items() if name in fields}
+        mixed = layout.mixed_fields(changes)
+        layout = layout.declaring(kept | self._declared, Naming())
+        for change in changes:
+            offset, error = self._errors.get((change.partition, change.key or ""), (None, None))
+            if offset == change.offset:
+                change.error = error
+            if change.error is not None:
+                change.row = {}
+                change.form = NO_FORM
+        self._warn(changes, events)
+        narrow = too_narrow(layout, changes)
+        layout = layout.replacing({each: widened(each, values) for each, values in narrow.items()})
+        return self._converted(changes, layout, mixed)
+
+    def _layout_for(self, changes: list[Change], newest: list[Change]) -> ChangeLayout:
+        """Return the columns. Remove the values of those that the source has dropped."""
+        layout = ChangeLayout(is_upsert=True)
+        if self.definition is None:
+            return layout.grown(changes or newest, Naming())
+        current = columns_of(self.definition)
+        if not self._is_current:
+            layout = layout.grown(changes or newest, Naming())
+            return _renamed(layout, current)
+        fields = {column.field for column in current} | self._declared.keys()
+        checked = self.definition.checked_offsets
+        # The newest events may have a column that the capture has not described yet.
+        newer = {each.form for each in changes if each.offset >= checked.get(each.partition, 0)}
+        fields.update(*(form.kinds for form in newer))
+        _keep_fields(changes, fields)
+        # Rows from before a migration widen a type, until the capture has read them again.
+        layout = layout._replace(columns=current).grown(changes, Naming())
+        kept = (column for column in layout.columns if column.field in fields)
+        return layout._replace(columns=tuple(kept))
+
+    def _converted(self, changes: list[Change], layout: ChangeLayout, mixed: list[str]) -> pa.Table:
+        """Return the rows, in which the `mixed` fields are JSON."""
+        as_json = {
+            column.name: _json_column(changes, column.field)
+            for column in layout.columns
+            if column.field in mixed
+        }
+        # The other values in those columns are errors only for a query that computes with them.
+        parts = [
+            msgspec.structs.replace(each, row={name: each.row.pop(name, None) for name in mixed})
+            for each in (changes if mixed else ())
+        ]
+        kinds = {column.field: column.kind for column in layout.columns}
+        odd = [_odd_value(part.row, kinds) for part in parts]
+        for part, reason in convert_rows(parts, layout):
+            part.error = reason
+        for change, reason in convert_rows(changes, layout):
+            change.error = reason
+        errors = pa.array([change.error for change in changes], pa.string())
+        for change, part, problem in zip(changes, parts, odd, strict=False):
+            change.row |= part.row
+            change.error = change.error or problem or part.error
+        rows = table_of(changes, layout)
+        self.meanings = meanings_of(self.definition, layout, rows, {}, self._query)
+        all_errors = pa.array([change.error for change in changes], pa.string())
+        self._narrow_rows = rows.append_column(ERROR, all_errors)
+        for column in layout.columns:
+            if column.arrow_kind == NUMERIC_TEXT:
+                self._compute_as_double(column.name)
+        for name, values in as_json.items():
+            self._usual_types[(name,)] = UsualType.of(rows[name].type, is_json=True, may_quote=True)
+            rows = rows.set_column(rows.schema.get_field_index(name), name, values)
+        return rows.append_column(ERROR, errors)
+
+    def _compute_as_double(self, name: str) -> None:
+        """Let a query sort and compute with numbers that only text can hold."""
+        texts = self._narrow_rows[name].to_pylist()
+        numbers = pa.array([None if each is None else float(each) for each in texts], pa.float64())
+        index = self._narrow_rows.schema.get_field_index(name)
+        self._narrow_rows = self._narrow_rows.set_column(index, name, numbers)
+        self._usual_types[(name,)] = UsualType("double")
+
+    @property
+    def usual_types(self) -> dict[Place, UsualType]:
+        return self._usual_types
+
+    @property
+    def computed_schema(self) -> pa.Schema:
+        return self._narrow_rows.schema
+
+    def narrowed(self) -> TopicTable:
+        for (name,), usual in self._usual_types.items():
+            if usual.form == "number" and not isinstance(usual, TextNumber):
+                index = self.schema.get_field_index(name)
+                self._rows = self._rows.set_column(index, name, self._narrow_rows[name])
+        self.schema = self._rows.schema
+        return self
+
+    def _warn(self, changes: list[Change], events: Events) -> None:
+        name = self.topic.name
+        if self.definition is None or not has_whole_snapshot(self.definition, self.topic):
+            warn_of_deleted_start(self.topic, events.warn)
+        if self._keyless_count:
+            events.warn(f"{name}: {self._keyless_count:,} records without a key are left out")
+        if any(change.unavailable for change in changes):
+            events.warn(unavailable_warning(name))
+        for key, count in Counter(change.key or "" for change in changes).most_common(1):
+            if count > 1:
+                events.warn(split_key_warning(name, key))
+
+    def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
+        rows = self._rows
+        for (name,), usual in self._usual_types.items():
+            if usual.is_computed and usual.name == "double" and not usual.is_json:
+                events.warn(doubles_warning(self.topic.name, name))
+        if any(usual.is_computed for usual in self._usual_types.values()):
+            rows = rows.drop_columns(ERROR).append_column(ERROR, self._narrow_rows[ERROR])
+        for batch in rows.to_batches(ROWS_MAX):
+            yield Chunk(batch, {})
+
+
+def _renamed(layout: ChangeLayout, current: tuple[Column, ...]) -> ChangeLayout:
+    """Give each column that the source still has its name there."""
+    names = {column.field: column.name for column in current}
+    columns: list[Column] = []
+    for column in layout.columns:
+        name = Naming().name_for(names.get(column.field, column.field), columns)
+        columns.append(column._replace(name=name))
+    return layout._replace(columns=tuple(columns))
+
+
+def _keep_fields(changes: list[Change], fields: set[str]) -> None:
+    for change in changes:
+        if not change.row.keys() <= fields:
+            change.row = {name: value for name, value in change.row.items() if name in fields}
+            change.unavailable = tuple(name for name in change.unavailable if name in fields)
+
+
+def _odd_value(row: dict[str, object], kinds: dict[str, str]) -> str | None:
+    """Return the reason for the first value that SQL does not compute with."""
+    odd = (name for name, value in row.items() if not is_of_kind(value, kinds[name]))
+    return next((f"the row {left_out(name, row[name])}" for name in odd), None)
+
+
+def _json_column(changes: list[Change], field: str) -> pa.Array:
+    values = (change.row.get(field) for change in changes)
+    texts = [None if each is None or type(each) is bytes else dumps(each) for each in values]
+    return pa.array(texts, pa.string()).cast(JSON)

@@ -1,0 +1,29 @@
+"""Among numbers, a word for "no value", such as `n/a`, is null."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pyarrow import types
+
+from raftlog.clients.records.formats.values import NOT_FINITE_NAMES, is_null_word
+from raftlog.clients.records.schemas.declared_types import ITEM
+
+from .places import parts_of
+from .types import UNKNOWN, Type, is_number
+
+
+def without_null_words(value: Any, kind: Type) -> Any:
+    """Return a value of JSON with None for each such word where the type has a number."""
+    if is_number(kind) and is_null_word(value):
+        is_double = types.is_floating(kind) and value in NOT_FINITE_NAMES
+        return value if is_double else None
+    parts = parts_of(kind)
+    item = parts.get(ITEM, UNKNOWN)
+    if parts and type(value) is list:
+        return [without_null_words(each, item) for each in value]
+    if parts and type(value) is dict:
+        return {
+            name: without_null_words(each, parts.get(name, item)) for name, each in value.items()
+        }
+    return value

@@ -1,0 +1,531 @@
+"""The local CSV files of a query.
+
+Each file is parsed as by `raftlog produce --csv`, and written to a temporary copy in plain CSV.
+DuckDB reads that copy, and only chooses the types of the columns. The same holds for a call of
+`read_csv` whose options only say how text, dates and numbers are written.
+"""
+
+from __future__ import annotations
+
+import csv
+import os
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from contextlib import suppress
+from functools import partial
+from itertools import compress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import duckdb
+
+from raftlog.base.text.decoding import FIX, NotText
+from raftlog.base.text.display import counted
+from raftlog.base.text.spelling import as_keyword
+from raftlog.base.text.table_layout import Options, TableProblem
+from raftlog.base.text.tables import Table
+from raftlog.clients.client.errors import InvalidArgument, file_error
+from raftlog.clients.records.formats.problems import quoted
+from raftlog.clients.records.formats.values import NULL_WORDS, is_null_word
+from raftlog.clients.records.schemas.declared_types import Place, text_of_place
+from raftlog.clients.records.text.input import lines_from, opened
+from raftlog.clients.records.text.input_formats import CSV_NAME
+
+from ..columns import distinct
+from ..formats.simple_values import PLAIN_NUMBER
+from ..query_uses import ColumnUses, TableUses, name_in_query
+from ..usual_types import UsualType
+from .ambiguity import advice_for_number, ambiguous_numbers, columns_of_type
+from .dates import dates_of
+from .doubts import Doubt
+from .files import (
+    FORMAT_OPTIONS,
+    IS_NULL_WORD,
+    NUMBER_OPTIONS,
+    ONLY_ISO,
+    FileReference,
+    filename_option,
+    struct_of,
+)
+from .nested import with_replaced
+from .text import quoted_name, quoted_string
+
+CSV_FUNCTIONS: Final = ("read_csv", "read_csv_auto")
+# DuckDB's name for a first column without one, such as the index of pandas.
+UNNAMED: Final = "column0"
+PLAIN_CSV: Final = (
+    """header = false, delim = ',', quote = '"', escape = '"', comment = '', """
+    "skip = 0, sample_size = -1"
+)
+# A number as people write it, also with a currency or a decimal comma. Leading zeros mean a code.
+NUMBER: Final = re.compile(
+    r" *([+-]?[$€£]|[$€£]?[+-])? ?"
+    "((0|[1-9][0-9]*)([.,' \u00a0\u202f][0-9]{3})*([.,][0-9]+)?|[.][0-9]+)"
+    r"([eE][+-]?[0-9]+)? ?[$€£%]? *"
+)
+# A number would lose the zero of a zip code, and the plus of a phone number.
+CODE: Final = "^(0[0-9]|[+][0-9]+$)"
+# The options of `read_csv` with which a query chooses the types itself.
+TYPE_OPTIONS: Final = frozenset(
+    {"types", "dtypes", "column_types", "columns", "auto_type_candidates", "ordinality"}
+)
+VOTES_MAX: Final = 1000  # This many values decide whether a column is meant to have numbers.
+
+
+class Copy(NamedTuple):
+    """The temporary copy of a CSV file."""
+
+    query: str  # It selects the rows of the copy.
+    number_columns: set[str]  # At least half of their values look like numbers.
+    with_types: Callable[[Mapping[str, str]], str]  # Returns the query with these types.
+    separator: str  # The separator in the file.
+
+
+class TextColumn(NamedTuple):
+    """A column of text that is meant to have numbers. Codes have no usual type."""
+
+    usual: UsualType | None = None
+    warnings: Sequence[str] = ()  # For a query that computes with the column.
+    is_parsed: bool = False  # The query makes numbers of the text itself.
+    has_only_gaps: bool = False  # All its other values are words such as `n/a`.
+
+
+class FileView(NamedTuple):
+    """The view that stands for a file in a query."""
+
+    file: str
+    schema: str
+    alias: str
+    names: list[str]
+    texts: dict[Place, TextColumn]
+    query: str  # It selects the rows, with all their values.
+    doubts: Sequence[Doubt] = ()
+
+    def __str__(self) -> str:
+        return f"{self.schema}.{quoted_name(self.alias)}"
+
+    @property
+    def usual_types(self) -> dict[Place, UsualType]:
+        return {place: text.usual for place, text in self.texts.items() if text.usual}
+
+    def with_gaps_as_null(self, uses: TableUses) -> FileView:
+        """Make `n/a` among numbers null, as in a topic, where the query needs that."""
+        texts = dict(self.texts)
+        doubts = list(self.doubts)
+        conversions = {}
+        for place, text in self.texts.items():
+            if text.usual and text.has_only_gaps and uses.needs_nulls(name_in_query(place)):
+                conversions[place] = (
+                    f"if({IS_NULL_WORD.replace('_0', text.usual.as_text)}, null, _0)"
+                )
+                doubts += [Doubt(place, warning, is_refusal=False) for warning in text.warnings]
+                texts[place] = text._replace(warnings=())
+        return self._replace(
+            texts=texts, query=with_replaced(self.query, conversions), doubts=doubts
+        )
+
+    def create(self, database: Any) -> None:
+        """Create or replace the view. Its columns have the forms of their usual types."""
+        usual_types = self.usual_types.items()
+        casts = {place: usual.as_usual for place, usual in usual_types if usual.form == "number"}
+        query = with_replaced(self.query, casts)
+        database.execute(f"create schema if not exists {self.schema}").fetchall()
+        database.execute(f"create or replace view {self} as {query}").fetchall()
+
+    @property
+    def computed(self) -> dict[str, UsualType]:
+        """The columns of text that the query computes with."""
+        found = self.usual_types.items()
+        return {place[0]: usual for place, usual in found if len(place) == 1 and usual.is_computed}
+
+    def report(self, warn: Callable[[str], None], *, is_saved: bool) -> None:
+        """Say how the converted query treats the columns of text. Raises InvalidArgument."""
+        for place, (usual, warnings, is_parsed, _) in self.texts.items():
+            column = place[0] if len(place) == 1 else text_of_place(place)
+            refusal = usual.refusal if usual else None
+            if is_saved and usual and usual.is_in_result and refusal is None:
+                cast = (
+                    f"try_cast({quoted_name(column)} as double)" if len(place) == 1 else "try_cast"
+                )
+                warn(
+                    f"{self.file}: {column} is saved as {'JSON' if usual.is_json else 'text'}; "
+                    f"{cast} makes numbers"
+                )
+            if usual and refusal is not None and (usual.is_computed or usual.is_sorted):
+                raise InvalidArgument(refusal)
+            if usual and usual.is_computed:
+                for warning in warnings:
+                    warn(warning)
+            elif is_parsed and usual and not usual.is_sorted:
+                continue
+            elif usual is None or refusal is not None or not (usual.is_sorted or usual.is_json):
+                fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
+                warn(
+                    f"{self.file}: {column} has cells that are not plain numbers, "
+                    f"so its numbers are compared as text; {fix}"
+                )
+
+
+def csv_views(
+    database: Any,
+    files: Sequence[FileReference],
+    words: Set[str],
+    uses: ColumnUses,
+    folder: Path,
+    warn: Callable[[str], None],
+) -> Iterator[FileView]:
+    """Yield a view for each CSV file, unless DuckDB parses it. Raises ClientError.
+
+    `words` are the words of the query, in lower case. The copies of the files are written to
+    `folder`.
+    """
+    _keep_casts_from_reader(database)
+    for number, file in enumerate(files):
+        is_csv = file.function in CSV_FUNCTIONS if file.function else CSV_NAME.fullmatch(file.name)
+        if not is_csv or not file.can_be_read_again:
+            continue
+        copy = _copy_of(database, file, folder / f"{number}.csv", words, warn)
+        schema = f"raftlog_csv_{number}"
+        own_uses = uses.of_table(file.text)
+        if copy is None:
+            with suppress(duckdb.Error):  # The query itself reports what DuckDB can't read.
+                yield from _view_without_copy(database, file, schema, words, own_uses, warn)
+            continue
+
+        rows = database.sql(copy.query)
+        query, doubts = dates_of(database, file, copy.query, copy.with_types, words, own_uses)
+        fractions = sorted(copy.number_columns.difference(columns_of_type(rows, "BIGINT")))
+        if fractions and NUMBER_OPTIONS.isdisjoint(file.options):
+            texts = database.sql(copy.with_types(dict.fromkeys(fractions, "varchar")))
+            doubts += ambiguous_numbers(texts, fractions, file, copy.separator)
+
+        columns: dict[Place, TextColumn] = {
+            (column,): text_column(database, copy.query, file, column, words)
+            for column in columns_of_type(rows, "VARCHAR")
+            if column in copy.number_columns
+        }
+        _warn_of_bignums(rows, file.text, uses, warn)
+        view = FileView(file.text, schema, file.alias, rows.columns, columns, query, doubts)
+        view = view.with_gaps_as_null(own_uses)
+        named = {place: text for place, text in view.texts.items() if name_in_query(place) in words}
+        yield view if own_uses.has_unnamed else view._replace(texts=named)
+
+
+def _copy_of(
+    database: Any, file: FileReference, copy: Path, words: Set[str], warn: Callable[[str], None]
+) -> Copy | None:
+    """Copy the file, or return None if DuckDB should parse it. Raises ClientError."""
+    if file.is_for_duckdb or file.has_partition_columns:
+        return None
+    try:
+        return _copied(database, file, copy, words, warn) if os.path.isfile(file.path) else None
+    except OSError as error:
+        raise file_error(file.path, error) from None
+    except (TableProblem, NotText) as problem:
+        raise InvalidArgument(
+            f"{file.name}: {problem}. That is how `produce --csv` reads it. For a query, correct "
+            f"the file, or write read_csv({quoted_string(file.name)}), which guesses unless it "
+            "gets DuckDB's options, such as null_padding=true for short rows"
+        ) from None
+
+
+def _view_without_copy(
+    database: Any,
+    file: FileReference,
+    schema: str,
+    words: Set[str],
+    uses: TableUses,
+    warn: Callable[[str], None],
+) -> Iterator[FileView]:
+    """Yield a view if the dates or the codes of a file that DuckDB parses need one."""
+    start = f"from read_csv({quoted_string(file.name)}{file.reader_options}"
+    if file.is_for_duckdb:
+        start = file.query[:-1]
+    else:
+        start += filename_option(database.sql(f"{start})").columns, words)
+    codes = {}
+    if TYPE_OPTIONS.isdisjoint(file.options):
+        codes = _codes_among_booleans(database, partial(_with_types, start, {}))
+        if codes and file.is_for_duckdb and "filename" not in file.options:
+            start += filename_option(database.sql(f"{start})").columns, words)
+    with_types = partial(_with_types, start, codes)
+    query, doubts = dates_of(database, file, with_types({}), with_types, words, uses)
+    if file.is_for_duckdb:
+        for doubt in doubts:
+            is_used = uses.has_unnamed or name_in_query(doubt.place) in words
+            if doubt.is_refusal or (is_used and "all_varchar" not in file.options):
+                warn(doubt.problem)
+        if codes:
+            query = with_types({})
+            yield FileView(file.text, schema, file.alias, database.sql(query).columns, {}, query)
+    elif doubts or file.function or query != f"{start})":
+        yield FileView(
+            file.text, schema, file.alias, database.sql(query).columns, {}, query, doubts
+        )
+
+
+def _with_types(start: str, fixed: Mapping[str, str], chosen: Mapping[str, str]) -> str:
+    """Finish a call of `read_csv` with the types of some columns."""
+    types = {**fixed, **chosen}
+    return f"{start}, types = {struct_of(types)})" if types else f"{start})"
+
+
+def _codes_among_booleans(
+    database: Any, with_types: Callable[[Mapping[str, str]], str]
+) -> dict[str, str]:
+    """Return `varchar` for each column that DuckDB takes for booleans because of `F` or `NO`."""
+    as_text = dict.fromkeys(columns_of_type(database.sql(with_types({})), "BOOLEAN"), "varchar")
+    if not as_text:
+        return {}
+    checks = (
+        f"bool_or(lower(trim({quoted_name(each)})) not in ('true', 'false'))" for each in as_text
+    )
+    (have_codes,) = database.sql(with_types(as_text)).aggregate(", ".join(checks)).fetchall()
+    return dict.fromkeys(compress(as_text, have_codes), "varchar")
+
+
+def with_bignums_as_text(relation: Any) -> Any:
+    """Cast the BIGNUM columns of a result to text, because no Arrow type has enough digits."""
+    casts = ["::varchar" if str(kind) == "BIGNUM" else "" for kind in relation.types]
+    if not any(casts):
+        return relation
+    columns = enumerate(zip(relation.columns, casts, strict=True), 1)
+    return relation.project(
+        ", ".join(f"#{place}{cast} as {quoted_name(name)}" for place, (name, cast) in columns)
+    )
+
+
+def _warn_of_bignums(rows: Any, file: str, uses: ColumnUses, warn: Callable[[str], None]) -> None:
+    """Warn of BIGNUM columns: most arithmetic converts them to doubles, even the small values."""
+    for column, kind in zip(rows.columns, map(str, rows.types), strict=True):
+        if kind == "BIGNUM" and uses.starts_in_expressions(column.lower(), file):
+            warn(
+                f"{file}: {column} has more than 38 digits, so only comparisons, "
+                "sums and differences "
+                "are exact; other arithmetic takes it as a double, which keeps 15"
+            )
+
+
+def _keep_casts_from_reader(database: Any) -> None:
+    """Disable the optimizer that moves `try_cast` into the CSV reader.
+
+    In DuckDB 2.0.1, the reader then fails at a cell that it can't convert.
+    """
+    if database.execute("from duckdb_optimizers() where name = 'type_pushdown'").fetchall():
+        database.execute("set disabled_optimizers = 'type_pushdown'").fetchall()
+
+
+def text_column(
+    database: Any, rows: str, file: FileReference, column: str, words: Set[str]
+) -> TextColumn:
+    """Find the type for the numbers in a column of text."""
+    name = quoted_name(column)
+    query = f"""
+        select
+            bool_or(regexp_matches(cell, '{CODE}')),
+            bool_and(is_odd or regexp_full_match(cell, ' *[+-]?[0-9]+ *')),
+            bool_and(is_odd or try_cast(cell as bigint) is not null),
+            bool_and(is_odd or try_cast(cell as hugeint) is not null),
+            bool_or(
+                is_odd
+                and regexp_matches(cell, '[\\pL\\pN]')
+                and not list_contains(?, lower(trim(cell)))
+            ),
+            arg_max(cell, length(cell)) filter (is_odd and regexp_full_match(cell, ?)),
+            bool_and({IS_NULL_WORD.replace("_0", "cell")}) filter (is_odd) is true,
+            count(*) filter (is_odd),
+            min(place) filter (is_odd),
+            arg_min(cell, place) filter (is_odd)
+        from (
+            select
+                row_number() over () as place,
+                {name} as cell,
+                try_cast({name} as double) is null as is_odd
+            from ({rows})
+        )
+        where cell is not null
+    """
+    (summary,) = database.execute(query, [sorted(NULL_WORDS), NUMBER.pattern]).fetchall()
+    (
+        has_codes,
+        is_whole,
+        is_bigint,
+        is_hugeint,
+        has_other_text,
+        odd_number,
+        has_only_gaps,
+        odd_count,
+        first_row,
+        first_cell,
+    ) = summary
+
+    if has_codes:
+        return TextColumn()
+    if odd_number is not None:
+        fix = advice_for_number(file, column, odd_number)
+        refusal = (
+            f"{file.name}: {column} has numbers such as {quoted(odd_number)}, "
+            f"which would be compared as text; {fix}; {name}::varchar keeps the text"
+        )
+        return TextColumn(UsualType("varchar", refusal=refusal), is_parsed="translate" in words)
+    if has_other_text:  # A cell such as `12a` or `XL` is a value, and not a word for a missing one.
+        refusal = (
+            f"{file.name}: {column} has numbers and other values, which would be compared as text; "
+            f"try_cast({name} as double) takes the numbers; {name}::varchar keeps the text"
+        )
+        return TextColumn(UsualType("varchar", refusal=refusal))
+    warnings = []
+    if odd_count:
+        warnings.append(
+            f"{file.name}: {column} is null in {counted(odd_count, 'row')} without a number. "
+            f"The first is row {first_row}, with {quoted(first_cell)}; "
+            f"{name}::varchar keeps the text"
+        )
+    if is_whole and is_hugeint:
+        return TextColumn(
+            UsualType("bigint" if is_bigint else "hugeint"), warnings, has_only_gaps=has_only_gaps
+        )
+    if is_whole:
+        warnings.append(
+            f"{file.name}: {column} has more than 38 digits, so it is a double, which keeps 15; "
+            f"{name}::varchar keeps all"
+        )
+    return TextColumn(UsualType("double"), warnings, has_only_gaps=has_only_gaps)
+
+
+def _is_missing(cell: str) -> bool:
+    """True for a cell such as `n/a` or `-`, which says nothing about its column."""
+    return is_null_word(cell) or not any(map(str.isalnum, cell))
+
+
+class Votes:
+    """Finds the columns that are meant to have numbers, from the first values of each."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self._undecided = set(names)
+        self._values: Counter[str] = Counter()
+        self._numbers: Counter[str] = Counter()
+
+    def add(self, row: Mapping[str, str]) -> None:
+        for name in tuple(self._undecided):
+            cell = row.get(name)
+            if not cell or _is_missing(cell):
+                continue
+            self._values[name] += 1
+            if NUMBER.fullmatch(cell):
+                self._numbers[name] += 1
+            if self._values[name] == VOTES_MAX:
+                self._undecided.remove(name)
+
+    def number_columns(self) -> set[str]:
+        return {name for name, count in self._numbers.items() if 2 * count >= self._values[name]}
+
+
+def _copied(
+    database: Any, file: FileReference, copy: Path, words: Set[str], warn: Callable[[str], None]
+) -> Copy | None:
+    """Write the rows to `copy` as plain CSV. Return None if DuckDB should parse the file itself."""
+    path = file.path
+    encoding = file.options.get("encoding")
+    fix = FIX
+    if encoding is None:
+        fix += f", or name its encoding, as with {file.with_options(encoding='windows-1252')}"
+    notes: list[str] = []
+    with opened(path) as source:
+        table = Table(
+            lines_from(source, encoding, spell=as_keyword),
+            Options(),
+            note=notes.append,
+            fix=fix,
+            can_name_columns=False,
+        )
+        if table.may_lack_names and words.isdisjoint(name.lower() for name in table.names):
+            warn(
+                f"{path} is parsed by DuckDB, because line 1 may be a record, "
+                "and the query uses none of its cells as a column"
+            )
+            return None
+        copied = copy_of_rows(database, table.names, table, copy, file.options, table.separator)
+    for note in notes:
+        warn(f"{path}: {note}")
+    return copied if table.names else None
+
+
+def copy_of_rows(
+    database: Any,
+    columns: Sequence[str],
+    rows: Iterable[Mapping[str, str]],
+    copy: Path,
+    given: Mapping[str, str | None],
+    separator: str,
+) -> Copy:
+    """Write rows to `copy` as plain CSV, and choose their types, with the options of `read_csv`."""
+    row_count = 0
+    has_unnamed = False
+    votes = Votes(columns)
+    with copy.open("w", encoding="utf-8", newline="") as output:
+        writer = csv.writer(output, quoting=csv.QUOTE_ALL, lineterminator="\n")
+        for row in rows:
+            writer.writerow([row.get(name, "") for name in (*columns, "")])
+            has_unnamed |= "" in row
+            row_count += 1
+            votes.add(row)
+
+    names = distinct([*columns, UNNAMED])
+    *columns, unnamed = map(quoted_name, names)
+    if not row_count:
+        nulls = ", ".join(f"null::varchar as {column}" for column in columns)
+        query = f"select {nulls} where false"
+        return Copy(query, set(), lambda _: query, separator)
+
+    options = [PLAIN_CSV, f"names = [{', '.join(map(quoted_string, names))}]"]
+    forms = {option: given.get(option) for option in FORMAT_OPTIONS.values()}
+    options += [
+        f"{option} = {quoted_string(form)}"
+        for option, form in forms.items()
+        if form and form != ONLY_ISO
+    ]
+    unfit = []
+    if not NUMBER_OPTIONS.isdisjoint(given):
+        unfit = [names[index] for index in _make_numbers_plain(copy, given)]
+    selected = ", ".join([unnamed, *columns] if has_unnamed else columns)
+    start = f"select {selected} from read_csv({quoted_string(str(copy))}, {', '.join(options)}"
+    codes = _codes_among_booleans(database, partial(_with_types, start, {}))
+    with_types = partial(_with_types, start, codes)
+    numbers = votes.number_columns().intersection(names)
+    return Copy(with_types(dict.fromkeys(unfit, "varchar")), numbers, with_types, separator)
+
+
+def _make_numbers_plain(copy: Path, options: Mapping[str, str | None]) -> set[int]:
+    """Rewrite the columns of numbers with a decimal point and without thousands separators.
+
+    Return the indexes of the columns that must stay text, although DuckDB would see numbers.
+    """
+    mark = options.get("decimal_separator") or "."
+    gap = options.get("thousands") or ""
+    grouped = rf"[0-9]{{1,3}}({re.escape(gap)}[0-9]{{2,3}})*{re.escape(gap)}[0-9]{{3}}"
+    whole = f"[0-9]*|{grouped}" if gap else "[0-9]*"
+    number = re.compile(rf" *[+-]?({whole})({re.escape(mark)}[0-9]*)?([eE][+-]?[0-9]+)? *")
+    others = set()
+    with_points = set()
+    original = copy.replace(copy.with_suffix(".original"))
+    with original.open(encoding="utf-8", newline="") as source:
+        for row in csv.reader(source):
+            for index, cell in enumerate(row):
+                if not number.fullmatch(cell) and not _is_missing(cell):
+                    others.add(index)
+                    if "." in cell and PLAIN_NUMBER.fullmatch(cell.strip()):
+                        with_points.add(index)
+        source.seek(0)
+        with copy.open("w", encoding="utf-8", newline="") as output:
+            writer = csv.writer(output, quoting=csv.QUOTE_ALL, lineterminator="\n")
+            for row in csv.reader(source):
+                writer.writerow(
+                    cell
+                    if index in others or _is_missing(cell)
+                    else cell.replace(gap, "").replace(mark, ".")
+                    for index, cell in enumerate(row)
+                )
+    original.unlink()
+    return with_points

@@ -1,0 +1,195 @@
+"""The local JSON files of a query, and the numbers in the JSON columns of these and of Parquet."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from pathlib import Path
+from typing import Any, Final
+
+import duckdb
+import pyarrow as pa
+
+from raftlog.base.text.compression import START_BYTES
+from raftlog.base.text.decoding import UTF_8, NotText, encoding_of
+from raftlog.base.text.display import counted
+from raftlog.base.text.file_kinds import kind_of
+from raftlog.clients.client.errors import InvalidArgument, file_error
+from raftlog.clients.records.schemas.declared_types import Place, text_of_place
+from raftlog.clients.records.text.input import lines_from, opened
+from raftlog.clients.records.text.input_formats import JSON_NAME
+
+from ..query_uses import ColumnUses, TableUses
+from ..usual_types import UsualType
+from .csv import VOTES_MAX, FileView, TextColumn
+from .dates import DAY, Dates, dates_of
+from .doubts import Doubt
+from .files import IS_NULL_WORD, FileReference, filename_option, struct_of
+from .nested import fields_of, types_of, values_at, with_replaced
+from .text import quoted_string
+
+JSON_FUNCTIONS: Final = ("read_json", "read_json_auto")
+MAP_OF_DATES: Final = re.compile(r"MAP\(.* (DATE|TIMESTAMP)\b")
+DOUBLE_DIGITS: Final = 15  # A double keeps every number of this length.
+
+
+def json_views(
+    database: Any,
+    files: Sequence[FileReference],
+    words: Set[str],
+    uses: ColumnUses,
+    folder: Path,
+    warn: Callable[[str], None],
+) -> Iterator[FileView]:
+    """Yield a view for each JSON or Parquet file that needs one. See `csv_views`."""
+    for number, file in enumerate(files):
+        is_json = (
+            file.function in JSON_FUNCTIONS if file.function else JSON_NAME.fullmatch(file.name)
+        )
+        schema = f"raftlog_json_{number}"
+        is_file = os.path.isfile(file.path)
+        if is_json and file.can_be_read_again and not file.is_for_duckdb:
+            path = _in_utf_8(file, folder / f"{number}.json") if is_file else file.path
+            start = f"from read_json({quoted_string(str(path))}{file.reader_options}"
+            try:
+                source, doubts = _read_json(database, file, start, words, uses.of_table(file.text))
+            except duckdb.InvalidInputException:  # A query with a limit may end before that row.
+                query = f"{start}{filename_option(database.sql(f'{start})').columns, words)})"
+                warn(
+                    f"{file.name} can't be read to its end, "
+                    "so DuckDB guesses its types and date formats from the first rows"
+                )
+                yield FileView(
+                    file.text, schema, file.alias, database.sql(query).columns, {}, query
+                )
+                continue
+        elif is_file and file.text.lower().endswith(".parquet"):
+            source, doubts = Dates(file.query, [])
+        else:
+            continue
+        rows = database.sql(source)
+        texts = {}
+        spellings = {}
+        for place, kind in fields_of(rows):
+            if kind != "JSON":
+                continue
+            text = _json_column(values_at(rows, place), file.name, text_of_place(place))
+            if usual := text.usual:
+                texts[place] = text
+                is_short = f"length(_0) <= {DOUBLE_DIGITS} and json_type(_0) <> 'VARCHAR'"
+                spellings[place] = f"coalesce(if({is_short}, to_json({usual.as_usual}), null), _0)"
+        if texts or is_json:
+            query = with_replaced(source, spellings)
+            view = FileView(file.text, schema, file.alias, rows.columns, texts, query, doubts)
+            yield view.with_gaps_as_null(uses.of_table(file.text))
+
+
+def _in_utf_8(file: FileReference, copy: Path) -> Path:
+    """Return the file if it is plain UTF-8, and otherwise such a copy. Raises ClientError."""
+    try:
+        with opened(file.path) as source:
+            start = source.read(START_BYTES)
+            if file.has_partition_columns or (encoding_of(start) == UTF_8 and not kind_of(start)):
+                return file.path
+            source.seek(0)
+            with copy.open("wb") as output:
+                output.writelines(lines_from(source, None))
+    except NotText as problem:
+        raise InvalidArgument(f"{file.name}: {problem}") from None
+    except OSError as error:
+        raise file_error(file.path, error) from None
+    return copy
+
+
+def _read_json(
+    database: Any, file: FileReference, start: str, words: Set[str], uses: TableUses
+) -> Dates:
+    """Read a file with DuckDB's sampled types. Later rows widen them, but text stays text.
+
+    `start` is the call of `read_json` without its closing bracket.
+    """
+    sample = database.sql(f"{start}, hive_partitioning = false)")
+    # Rare fields in later rows must not turn the objects of the sample into maps.
+    for option in ("", ", field_appearance_threshold = 0", ", map_inference_threshold = -1"):
+        whole = f"{start}, sample_size = -1, maximum_sample_files = -1{option}"
+        rows = database.sql(f"{whole}, hive_partitioning = false)")
+        if _objects_in(sample) <= _objects_in(rows):
+            break
+    kinds = dict(fields_of(rows))
+    as_text = {
+        place: "json_extract_string(_0, '$')"
+        for place, kind in fields_of(sample)
+        if (kind, kinds.get(place)) == ("VARCHAR", "JSON")
+        and not _has_numbers(values_at(rows, place))  # The sample may have only `n/a`.
+    }
+    if as_text:
+        rows = database.sql(with_replaced(f"{whole}, hive_partitioning = false)", as_text))
+    found = types_of(rows)
+    filename = filename_option(list(found), words)
+    guessed = with_replaced(f"{whole}{filename})", as_text)
+    # `columns` finds no values under a name that DuckDB has made up.
+    if list(found) == ["json"] or _has_renamed_field(rows):
+        return Dates(guessed, [])
+
+    def with_types(types: Mapping[str, str]) -> str:
+        columns = struct_of({name: types[name] for name in found})
+        return f"{start}, columns = {columns}{filename})"
+
+    # With `columns`, DuckDB guesses no format, and `dates_of` does not look into maps.
+    maps = {place[0]: "JSON" for place, kind in kinds.items() if MAP_OF_DATES.match(kind)}
+    if not file.options and any(
+        _has_days(database.sql(with_types(found | maps)), name) for name in maps
+    ):
+        problem = (
+            f"{file.name} has dates in a map, so DuckDB guesses the format of each date; "
+            f"name it, as with {file.with_options(dateformat='%d-%m-%Y')}, or timestampformat"
+        )
+        doubts = dates_of(database, file, with_types(found | maps), with_types, words, uses).doubts
+        dates = [place for place, kind in kinds.items() if re.search("DATE|TIMESTAMP", kind)]
+        return Dates(guessed, doubts + [Doubt(place, problem, is_refusal=False) for place in dates])
+    return dates_of(database, file, with_types(found), with_types, words, uses)
+
+
+def _objects_in(rows: Any) -> set[Place]:
+    """Return the places of the objects whose fields have their own types. A row is at ()."""
+    places = [place for place, _ in fields_of(rows) if place != ("json",)]
+    return {place[:depth] for place in places for depth in range(len(place))}
+
+
+def _has_days(rows: Any, column: str) -> bool:
+    """True if a column of JSON has a string that begins like `25-03-2026`."""
+    pattern = DAY.pattern.replace("^", '"')
+    return bool(
+        values_at(rows, (column,)).filter(f"regexp_matches(_0, '{pattern}')").limit(1).fetchall()
+    )
+
+
+def _has_renamed_field(rows: Any) -> bool:
+    """True if DuckDB may have renamed a field: `ID` next to `id` is `ID_1`."""
+    names = {name for place, _ in fields_of(rows) for name in place}
+    originals = {re.sub("(_[0-9]+)+$", "", name) for name in names} - names
+    return not set(map(str.lower, originals)).isdisjoint(map(str.lower, names))
+
+
+def _has_numbers(values: Any) -> bool:
+    """True if most of the first JSON values are numbers. Words such as `n/a` do not count."""
+    double = UsualType.of(pa.float64(), is_json=True)
+    first = values.filter(f"not {IS_NULL_WORD.replace('_0', double.as_text)}").limit(VOTES_MAX)
+    ((has_numbers,),) = first.aggregate(f"2 * count({double.as_usual}) > count(*)").fetchall()
+    return bool(has_numbers)
+
+
+def _json_column(values: Any, file: str, column: str) -> TextColumn:
+    if not _has_numbers(values):
+        return TextColumn()
+    whole, double = (UsualType.of(kind, is_json=True) for kind in (pa.int64(), pa.float64()))
+    is_null_word = IS_NULL_WORD.replace("_0", double.as_text)
+    counts = (
+        f"count(*), count({whole.as_usual}), count({double.as_usual}), count_if({is_null_word})"
+    )
+    ((count, integers, numbers, gaps),) = values.aggregate(counts).fetchall()
+    warning = f"{file}: {column} is null in {counted(count - numbers, 'row')} without a number"
+    usual = whole if integers == numbers else double
+    warnings = [warning] if count > numbers else []
+    return TextColumn(usual, warnings, has_only_gaps=0 < gaps == count - numbers)

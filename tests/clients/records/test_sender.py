@@ -1,0 +1,46 @@
+"""The warning about missing acknowledgements, with a clock that the input moves."""
+
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+from raftlog.clients.records.librdkafka_producer import sender
+from raftlog.clients.records.text.record_types import Record
+
+
+class Producer:
+    """Reports deliveries only when it is polled, as librdkafka does."""
+
+    def __init__(self, *, is_answering):
+        self.is_answering = is_answering
+        self.callbacks = []
+        self.watch = mock.Mock()
+
+    def produce(self, topic, *, on_delivery, **record):
+        self.callbacks.append(on_delivery)
+
+    def poll(self, timeout_s):
+        while self.is_answering and self.callbacks:
+            self.callbacks.pop()(None, SimpleNamespace(partition=int, offset=int))
+        return 0
+
+    flush = poll
+
+
+@pytest.mark.parametrize(("is_answering", "count"), [(True, 0), (False, 1)])
+def test_a_slow_pipe_gets_a_warning_only_in_an_outage(monkeypatch, is_answering, count):
+    clock = mock.Mock(return_value=0)
+    monkeypatch.setattr(sender, "monotonic_s", clock)
+    monkeypatch.setattr(sender, "why_no_answer", lambda session, topic: None)
+    warnings = []
+
+    def sensor():
+        for _ in range(4):
+            yield Record(None, b"21.5", [])
+            clock.return_value += 8
+        assert len(warnings) == count, "a pipe may never end"
+
+    sending = sender.Sender(None, Producer(is_answering=is_answering), "t", warn=warnings.append)
+    sending.send_all(sensor(), rate=None, poll_every=sender.POLL_EVERY, refresh=lambda: None)
+    assert len(warnings) == count

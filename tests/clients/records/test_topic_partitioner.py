@@ -1,0 +1,149 @@
+"""Unless a partitioner is named, each writer sends a key to the partition that it already has."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+import pyarrow as pa
+import pytest
+
+import raftlog
+from raftlog import Admin, Record, RecordFile
+from raftlog.base.protocol import batches
+from raftlog.clients.records.librdkafka_producer.partitioners import java_partition, partition_of
+from raftlog.clients.records.librdkafka_producer.topic_partitioner import USUAL, partitioner_of
+from raftlog.testing import Cluster
+from tests.in_process import run_here
+from tests.pipelines.tables.fixtures import admin, cluster, topic_with
+from tests.waiting import catch_up
+
+__all__ = ["admin", "cluster", "topic_with"]
+
+JAVA = "murmur2_random"
+KEYS = [f"k{number}" for number in range(60)]
+LINES = "".join(f"{key}:2\n" for key in KEYS)
+
+
+def placed(*parts: tuple[Iterable[str], str, int]) -> dict[int, list[batches.Record]]:
+    """Return the records of keys that were written with a partitioner and a partition count."""
+    recent: dict[int, list[batches.Record]] = {}
+    for keys, partitioner, count in parts:
+        for key in map(str.encode, keys):
+            partition = partition_of(key, count, partitioner)
+            recent.setdefault(partition, []).append(batches.Record(0, 0, key, b"", ()))
+    return recent
+
+
+@pytest.mark.parametrize(
+    ("parts", "name", "warning"),
+    [
+        ([], USUAL, ""),
+        ([(KEYS, USUAL, 6)], USUAL, ""),
+        ([(KEYS, JAVA, 6)], JAVA, ""),
+        ([(KEYS[:3], JAVA, 6)], JAVA, ""),
+        ([(KEYS, "fnv1a", 6)], "fnv1a_random", ""),
+        ([(KEYS, JAVA, 6), (KEYS[:2], USUAL, 6)], JAVA, ""),
+        ([(KEYS, JAVA, 6), (KEYS[:20], USUAL, 6)], JAVA, "no single partitioner"),
+        ([(KEYS, JAVA, 4)], JAVA, "before partitions were added"),
+        ([(KEYS, JAVA, 3), (KEYS[:30], JAVA, 6)], JAVA, "before partitions were added"),
+        ([(KEYS, JAVA, 1)], USUAL, "before partitions were added"),
+    ],
+)
+def test_the_keys_show_the_partitioner(parts: list, name: str, warning: str) -> None:
+    found = partitioner_of("orders", placed(*parts), 6)
+    assert found.name == name
+    assert warning in found.warning
+    assert bool(found.warning) == bool(warning)
+
+
+def test_repaired_keys_count_where_they_are_now() -> None:
+    recent = placed((KEYS, USUAL, 6))
+    for old in recent.values():
+        old += [each._replace(offset=1, value=None) for each in old]
+    for partition, moved in placed((KEYS, JAVA, 6)).items():
+        recent[partition] += [each._replace(offset=2) for each in moved]
+    assert partitioner_of("orders", recent, 6) == (JAVA, True, "")
+
+
+def records() -> list[Record]:
+    return [Record("2", key=key) for key in KEYS]
+
+
+def with_file(admin: Admin, topic: str, folder: Path) -> None:
+    (folder / "lines.txt").write_text(LINES)
+    admin.produce(topic, RecordFile(folder / "lines.txt", key_separator=":"))
+
+
+WRITERS: dict[str, Callable[[Admin, str, Path], object]] = {
+    "command": lambda _, topic, __: run_here("produce", topic, "-K:", stdin=LINES),
+    "list": lambda admin, topic, _: admin.produce(topic, records()),
+    "generator": lambda admin, topic, _: admin.produce(topic, iter(records())),
+    "asyncio": lambda admin, topic, _: asyncio.run(admin.aproduce(topic, records())),
+    "table": lambda _, topic, __: raftlog.write(topic, pa.table({"id": KEYS}), key="id"),
+    "file": with_file,
+}
+
+
+def places_in(cluster: Cluster, topic: str) -> set[tuple[bytes, int]]:
+    return {(record.key, record.partition) for record in cluster.records(topic)}
+
+
+@pytest.mark.parametrize("writer", WRITERS)
+def test_a_writer_keeps_the_keys_of_java_together(
+    cluster: Cluster, admin: Admin, topic_with: Callable[..., str], tmp_path: Path, writer: str
+) -> None:
+    topic = topic_with("no key", partitions=6)
+    admin.produce(topic, records(), partitioner="java", compression="zstd")
+    WRITERS[writer](admin, topic, tmp_path)
+    assert len(cluster.records(topic)) == 1 + 2 * len(KEYS)
+    assert {place for place in places_in(cluster, topic) if place[0]} == {
+        (key, java_partition(key, 6)) for key in map(str.encode, KEYS)
+    }
+
+
+def test_a_query_follows_the_keys_of_its_target(
+    cluster: Cluster, admin: Admin, topic_with: Callable[..., str], tmp_path: Path
+) -> None:
+    rows = [json.dumps({"id": key}) for key in KEYS]
+    source = topic_with(*rows)
+    target = topic_with(partitions=6)
+    query = ("sql", f"select id from {source}", "--into", target, "--key", "id", "--until-end")
+    (tmp_path / "java.conf").write_text("partitioner=java\n")
+    run_here(*query, "--config", str(tmp_path / "java.conf"))
+    admin.produce(source, rows)
+    run_here(*query)
+    assert len(cluster.records(target)) == 2 * len(KEYS)
+    assert places_in(cluster, target) == {
+        (key, java_partition(key, 6)) for key in map(str.encode, KEYS)
+    }
+
+
+def test_a_named_partitioner_wins(
+    cluster: Cluster, admin: Admin, topic_with: Callable[..., str]
+) -> None:
+    topic = topic_with(partitions=6)
+    admin.produce(topic, records(), partitioner="java")
+    _, errors = run_here("produce", topic, "-K:", "--partitioner", "librdkafka", stdin=LINES)
+    assert len(places_in(cluster, topic)) > len(KEYS)
+    assert "partitioner" not in errors
+    assert "no single partitioner" in run_here("produce", topic, "-K:", stdin=LINES)[1]
+    with pytest.warns(RuntimeWarning, match="no single partitioner"):
+        admin.produce(topic, records())
+
+
+def test_a_user_who_may_not_read_still_writes() -> None:
+    settings = {
+        "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found": "true",
+    }
+    with Cluster(1, settings) as guarded, Admin(guarded.bootstrap_servers) as writer:
+        guarded.create_topic("blind", partitions=6)
+        writer.produce("blind", records(), partitioner="java")
+        writer.create_acls("*", operations="write", topics=["blind", "_schemas"])
+        catch_up(guarded)
+        run_here("-b", guarded.bootstrap_servers, "produce", "blind", "-K:", stdin=LINES)
+        ends = writer.produce("blind", records()).end_offsets
+    assert sum(ends.values()) == 3 * len(KEYS)
