@@ -45,7 +45,7 @@ from raftlog.clients.records.text.input import (
     table_options,
 )
 from raftlog.clients.records.text.input_formats import AS_BYTES
-from raftlog.clients.records.text.record_types import Headers, Record
+from raftlog.clients.records.text.record_types import Headers, Record, parts_of, records_in
 from raftlog.clients.records.text.rejects import Rejects
 from raftlog.pipelines.tables import DERIVE
 
@@ -413,13 +413,15 @@ def prepare(given: Input, rejects: Rejects | None) -> tuple[WatchedProducer, Ite
         warn=print_error,
         lingers=not given.is_interactive,
         batch_bytes_max=limits.size_bytes_max,
+        needs_offsets=False,
     )
     is_topic_new = False
     if not has_topic(producer, topic, timeout_s=session.timeout_s):
         if not given.is_interactive:
             # Read the first record now, so that an invalid pipe creates no topic.
             with given.before_sending():
-                records = chain(list(islice(records, 1)), records)
+                parts = parts_of(records)
+                records = records_in(chain(list(islice(parts, 1)), parts))
         with Brokers(session) as brokers:
             if is_topic_new := ensure_topic(brokers, topic):
                 note(f"created topic {topic}, which did not exist")

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from raftlog.base.text.compression import Damaged
+from raftlog.base.text.decoding import lines_of_blocks
+from raftlog.base.text.grouped import groups_of
 from raftlog.base.text.spelling import as_option
 from raftlog.clients.client.errors import ClientError, InvalidArgument
 from raftlog.clients.records.librdkafka_producer.expiry import ExpiryCheck
@@ -27,7 +29,14 @@ from raftlog.clients.records.producing import PlainCheck, ProduceOptions, with_o
 from raftlog.clients.records.text import hints
 from raftlog.clients.records.text.input import Layout, lines_from, table_kind, uncut, whole_of
 from raftlog.clients.records.text.input_formats import AS_BYTES
-from raftlog.clients.records.text.record_types import ANY_PARTITION, Record
+from raftlog.clients.records.text.record_types import (
+    ANY_PARTITION,
+    Chunk,
+    Part,
+    Record,
+    parts_of,
+    records_in,
+)
 from raftlog.clients.records.text.rejects import RefusedLines
 from raftlog.clients.records.text.skipping import Skipping
 from raftlog.pipelines.tables import DERIVE
@@ -156,7 +165,7 @@ class Input:
 
         Raises ClientError, and so does the iterator.
         """
-        return self._watched(self._after_skip(rejects, is_check=False))
+        return records_in(self._watched(parts_of(self._after_skip(rejects, is_check=False))))
 
     def way_to_continue(self, done_count: int) -> str:
         """Return the advice after a run that has dealt with this many records.
@@ -179,12 +188,13 @@ class Input:
             f"continue with {rejects}--skip {self.skip + done_count}"
         )
 
-    def _watched(self, records: Iterator[Record]) -> Iterator[Record]:
-        for record in records:
+    def _watched(self, parts: Iterator[Part]) -> Iterator[Part]:
+        for part in parts:
+            record = part.first if isinstance(part, Chunk) else part
             if self._last is None:
                 self._warn_of_dump(record)
             self._last = record
-            yield record
+            yield part
 
     def _warn_of_dump(self, first: Record) -> None:
         layout = self.layout
@@ -192,11 +202,9 @@ class Input:
         if hint and not (layout.is_json_lines or layout.is_whole):
             self._warn(f"each line of the input is sent as a value, but {hint}")
 
-    def _watched_lines(self, lines: Iterator[bytes]) -> Iterator[bytes]:
+    def _watched_blocks(self, blocks: Iterator[bytes]) -> Iterator[bytes]:
         try:
-            # `yield from` would close the input together with this generator.
-            for line in lines:  # noqa: UP028
-                yield line
+            yield from blocks
         except Damaged:
             self._is_damaged = True
             raise
@@ -257,7 +265,8 @@ class Input:
             lines = whole_of(self.source, RECORD_BYTES_MAX)
         elif not self.is_interactive:
             name = "the input" if self.is_stdin else None
-            lines = self._watched_lines(lines_from(self.source, self.encoding, name=name))
+            blocks = groups_of(lines_from(self.source, self.encoding, name=name))
+            lines = lines_of_blocks(self._watched_blocks(blocks))
         return self.layout.records(
             uncut(lines, self.source),
             note=self._warn,

@@ -8,8 +8,9 @@ from typing import Any, BinaryIO, Final
 
 from raftlog.base.system.files import can_seek
 
-from .decoding import NotText, lines_of
+from .decoding import NotText, lines_of, lines_of_blocks
 from .file_kinds import ARROW, AVRO, BZIP2, GZIP, LZ4, PARQUET, XZ, ZIP, ZSTD, kind_of
+from .grouped import groups_of
 
 READABLE: Final = "gzip, zstd, xz, bzip2, lz4 and zip"
 KINDS: Final = (GZIP, ZSTD, XZ, BZIP2, LZ4, ZIP)
@@ -34,12 +35,12 @@ def lines_in(
     kind = kind_of(source.peek(START_BYTES)) if isinstance(source, io.BufferedReader) else None
     if kind is None:
         return lines_of(source, encoding=encoding)
-    return _with_advice(_decompressed(source, name, kind, encoding), advice)
+    return lines_of_blocks(_with_advice(_decompressed(source, name, kind, encoding), advice))
 
 
-def _with_advice(lines: Iterator[bytes], advice: str) -> Iterator[bytes]:
+def _with_advice(blocks: Iterator[bytes], advice: str) -> Iterator[bytes]:
     try:
-        yield from lines
+        yield from blocks
     except _OtherKind as error:
         raise NotText(f"{error}; {advice}" if advice else str(error)) from None
 
@@ -67,7 +68,9 @@ def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) 
                 raise _OtherKind(
                     f"{name} is {kind}, and its content is {inner}, not text: unpack it first"
                 )
-            yield from lines_of(text, encoding=encoding)
+            # Decompression waits for a whole chunk, and loses it at an error. So chunks are small.
+            lines = lines_of(text, encoding=encoding, chunk_bytes=io.DEFAULT_BUFFER_SIZE)
+            yield from groups_of(lines)
     except (
         EOFError,
         OSError,

@@ -9,13 +9,14 @@ as they come.
 from __future__ import annotations
 
 import codecs
-from collections.abc import Iterator
-from io import BufferedReader
+from collections.abc import Iterable, Iterator
+from io import BufferedIOBase, BytesIO
 from itertools import chain
 from os import PathLike
 from typing import BinaryIO, Final, NamedTuple
 
 from .file_kinds import kind_of
+from .grouped import grouped
 
 FIX: Final = "save the file as UTF-8"
 CHUNK_BYTES: Final = 64 * 1024
@@ -136,7 +137,9 @@ def _with_newlines(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n") if "\r" in text else text
 
 
-def lines_of(source: BinaryIO, *, encoding: str | None = None) -> Iterator[bytes]:
+def lines_of(
+    source: BinaryIO, *, encoding: str | None = None, chunk_bytes: int = CHUNK_BYTES
+) -> Iterator[bytes]:
     r"""Return the lines of a stream in UTF-8, with their line ends, as they arrive.
 
     The call waits for the first line. The iterator raises NotText.
@@ -155,14 +158,37 @@ def lines_of(source: BinaryIO, *, encoding: str | None = None) -> Iterator[bytes
         found = Encoding(encoding, 0)
     start = start[found.mark_bytes :]
     if codecs.lookup(found.name).name != "utf-8":
-        return _converted(start, source, found.name)
+        return lines_of_blocks(_converted(start, source, found.name))
     line, end, rest = start.partition(b"\n")
     if not end:
         return _lines_of_mac(line)
     if rest and rest != b"\n":
         rest += source.readline()
-    # Chain the source itself, so that the other lines pass through no Python code.
-    return chain([line + end, rest] if rest else [line + end], source)
+    first = [line + end, rest] if rest else [line + end]
+    return lines_of_blocks(chain(first, blocks_of(source, chunk_bytes)))
+
+
+def lines_of_blocks(blocks: Iterable[bytes]) -> Iterator[bytes]:
+    """Return the lines of blocks of whole lines. `groups_of` returns the blocks again."""
+    return grouped(blocks, BytesIO)
+
+
+def blocks_of(source: BinaryIO, chunk_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
+    """Yield the whole lines that have arrived, as one block, without waiting for more."""
+    begun: list[bytes] = []  # The line that is not complete yet.
+    while chunk := _arrived(source, chunk_bytes):
+        lines, end, rest = chunk.rpartition(b"\n")
+        if end:
+            yield b"".join((*begun, lines, end))
+            begun.clear()
+        begun.append(rest)
+    if last := b"".join(begun):
+        yield last
+
+
+def _arrived(source: BinaryIO, size_bytes_max: int) -> bytes:
+    read = source.read1 if isinstance(source, BufferedIOBase) else source.read
+    return read(size_bytes_max)
 
 
 def decode_line(line: bytes, place: str, *, fix: str = FIX) -> str:
@@ -182,7 +208,7 @@ def _lines_of_mac(text: bytes) -> Iterator[bytes]:
 
 
 def _converted(start: bytes, source: BinaryIO, encoding: str) -> Iterator[bytes]:
-    """Yield the lines of a stream in another encoding, converted to UTF-8. Raises NotText."""
+    """Yield blocks of the lines of a stream in another encoding, as UTF-8. Raises NotText."""
     decoder = codecs.getincrementaldecoder(encoding)()
     number = 1
     parts: list[str] = []  # The line that is not complete yet.
@@ -199,19 +225,15 @@ def _converted(start: bytes, source: BinaryIO, encoding: str) -> Iterator[bytes]
                     "encoding: latin-1 accepts every byte, but may give wrong characters"
                 )
             raise NotText(f"line {number}: {reason}") from None
-        *lines, rest = text.split("\n")
-        for line in lines:
-            yield "".join((*parts, line, "\n")).encode()
+        lines, end, rest = text.rpartition("\n")
+        if end:
+            yield "".join((*parts, lines, end)).encode()
             parts.clear()
-        number += len(lines)
+        number += text.count("\n")
         parts.append(rest)
         if not chunk:
             break
-        chunk = (
-            source.read1(CHUNK_BYTES)
-            if isinstance(source, BufferedReader)
-            else source.read(CHUNK_BYTES)
-        )
+        chunk = _arrived(source, CHUNK_BYTES)
     last = "".join(parts).encode()
     if last:
         yield from _lines_of_mac(last) if number == 1 else (last,)

@@ -9,6 +9,8 @@ import json
 import math
 import re
 import struct
+from collections import deque
+from collections.abc import Iterable
 from decimal import Context, Decimal
 from itertools import accumulate
 from typing import Any, Final
@@ -64,8 +66,13 @@ def loads(text: bytes | str) -> Any:
 
 def is_plain_json(text: bytes) -> bool:
     """True for one document of standard JSON. This is fast, but `loads` accepts more."""
+    return are_plain_json((text,))
+
+
+def are_plain_json(texts: Iterable[bytes]) -> bool:
+    """True if `is_plain_json` is true for all texts."""
     try:
-        _skip(text)
+        deque(map(_skip, texts), maxlen=0)
     except (ValueError, RecursionError):
         return False
     return True
@@ -73,12 +80,11 @@ def is_plain_json(text: bytes) -> bool:
 
 def loads_strictly(text: bytes | str) -> Any:
     """Parse like `loads`, but refuse NaN, Infinity, and an object with a repeated field name."""
-    return json.loads(
-        text,
-        object_pairs_hook=_unique_fields,
-        parse_float=_as_written,
-        parse_constant=_refuse_constant,
-    )
+    if isinstance(text, bytes):
+        # This is how `json.loads` decodes, which builds a new decoder for each call.
+        encoding = "utf-8" if text.startswith(b'{"') else json.detect_encoding(text)
+        text = text.decode(encoding, "surrogatepass")
+    return _STRICT_DECODER.decode(text)
 
 
 def dumps(value: Any) -> bytes:
@@ -98,6 +104,8 @@ def text_of(value: Any) -> str:
     """Return a value of `loads` for display: a string without quotes, anything else as JSON."""
     if isinstance(value, str):
         return value
+    if type(value) is int:
+        return str(value)
     return (bytes(value) if isinstance(value, msgspec.Raw) else dumps(value)).decode()
 
 
@@ -269,3 +277,8 @@ def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def _refuse_constant(text: str) -> None:
     raise ValueError(f"{text} is not JSON")
+
+
+_STRICT_DECODER: Final = json.JSONDecoder(
+    object_pairs_hook=_unique_fields, parse_float=_as_written, parse_constant=_refuse_constant
+)

@@ -29,23 +29,29 @@ class TextFollows(Exception):
 
 
 def documents_in(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Yield each document with the number of its first line. Blank lines are left out.
+    """Return each document with the number of its first line. Blank lines are left out.
 
     If the first line is a document, or is broken and followed by whole documents, each line is one
     document. Otherwise, a document ends where its brackets close, and each element of an array is a
     document. Text that is not JSON is passed on, so that the parser reports the error.
     """
-    numbered = _after_empty_arrays(numbered_lines(lines))
+    numbered = numbered_lines(lines)
+    return chain(documents_before_lines(numbered), numbered)
+
+
+def documents_before_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+    """Like `documents_in`, but stop reading once it is certain that each line is one document."""
+    numbered = _after_empty_arrays(numbered)
     first = next(numbered, None)
     if first is None:
         return
     _, first_line = first
     if first_line.lstrip()[:1] not in b"[{" or _is_document(first_line):
-        yield from chain([first], numbered)
+        yield first
         return
     ahead = [first]
     is_broken = _begins_broken(ahead, numbered)
-    yield from chain(ahead, numbered) if is_broken else _over_lines(chain(ahead, numbered))
+    yield from ahead if is_broken else _over_lines(chain(ahead, numbered))
 
 
 def documents_unless_lines(

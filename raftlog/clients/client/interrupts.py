@@ -89,20 +89,20 @@ class Interrupts:
 
         That wait may never end, as with input from a terminal.
         """
-        iterator = iter(items)
-        while True:
-            try:
-                self._is_awaiting = True
-                self.check()
-                item = next(iterator)
-            except StopIteration:
-                return
-            except KeyboardInterrupt:
-                self.count = 0
-                raise
-            finally:
+        try:
+            self._is_awaiting = True
+            self.check()
+            for item in items:
                 self._is_awaiting = False
-            yield item
+                yield item
+                self._is_awaiting = True
+                if self.count:
+                    raise KeyboardInterrupt
+        except KeyboardInterrupt:
+            self.count = 0
+            raise
+        finally:
+            self._is_awaiting = False
 
 
 after_fork(Interrupts.leave_to_parent)

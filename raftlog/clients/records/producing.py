@@ -166,10 +166,18 @@ class ProduceOptions:
         warn: Callable[[str], None],
         lingers: bool = True,
         batch_bytes_max: int,
+        needs_offsets: bool = True,
     ) -> WatchedProducer:
-        """Return a producer. `warn` gets the client properties that it ignores."""
+        """Return a producer. `warn` gets the client properties that it ignores.
+
+        Without `needs_offsets`, it is faster, but must serve only one sender.
+        """
         settings = self.settings(session, lingers=lingers, batch_bytes_max=batch_bytes_max)
         warn_for_producer(session.properties, settings, warn)
+        # A rejects file needs the order of the reports, and a commit needs their count at once.
+        settings["delivery.report.only.error"] = not (
+            needs_offsets or self.has_rejects or self.transactional_id is not None
+        )
         return open_producer(session, settings)
 
     def settings(

@@ -12,12 +12,14 @@ from raftlog.clients.records.text.record_types import Record
 class Producer:
     """Reports deliveries only when it is polled, as librdkafka does."""
 
+    reports_only_errors = False
+
     def __init__(self, *, is_answering):
         self.is_answering = is_answering
         self.callbacks = []
         self.watch = mock.Mock()
 
-    def produce(self, topic, *, on_delivery, **record):
+    def produce(self, topic, value, key, partition, on_delivery):
         self.callbacks.append(on_delivery)
 
     def poll(self, timeout_s):

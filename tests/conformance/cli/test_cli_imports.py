@@ -239,6 +239,17 @@ def test_the_batches_of_a_file_fit_its_topic(cli: CommandLine, topic: str) -> No
     assert rows_of(cli, topic) == list(range(2000))
 
 
+def test_a_pipe_counts_only_stored_records_as_acknowledged(cli: CommandLine, topic: str) -> None:
+    cli("configs", "set", "topic", topic, "max.message.bytes=1000")
+    reading, writing = os.pipe()
+    os.write(writing, b"1\n" * 300 + b"9" * 2000 + b"\n")
+    os.close(writing)
+    with open(reading) as pipe, mock.patch.object(sys, "stdin", pipe):
+        counts = json.loads(cli._run(("produce", topic, "--json"), 1)[0])
+    assert (counts["sent"], counts["acknowledged"], counts["failed"]) == (301, 300, 1)
+    assert rows_of(cli, topic) == [1] * 300
+
+
 def test_an_interrupted_file_continues(cli: CommandLine, topic: str) -> None:
     records = Input.records
 

@@ -120,6 +120,7 @@ class WatchedProducer(Producer):  # type: ignore[misc, unused-ignore]
 
     def __init__(self, session: Session, settings: dict[str, Any], logger: logging.Logger) -> None:
         self.watch = ConnectionWatch(session, logger)
+        self.reports_only_errors = bool(settings.get("delivery.report.only.error"))
         super().__init__(settings | {"debug": "broker"}, logger=self.watch)
 
     def poll(self, timeout: float = -1) -> int:

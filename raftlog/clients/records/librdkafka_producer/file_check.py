@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import os
 import stat
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, BinaryIO, Final
@@ -22,7 +22,7 @@ from raftlog.clients.admin.queries.configs import BROKER, TOPIC, Resource, descr
 from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError, Refused
 from raftlog.clients.records.delivery_problems import AHEAD_MAX, BEHIND_MAX, COMPACTED, SIZE_MAX
-from raftlog.clients.records.text.record_types import ANY_PARTITION, Record
+from raftlog.clients.records.text.record_types import ANY_PARTITION, Chunk, Record, parts_of
 
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
@@ -161,7 +161,7 @@ class Needs:
 def read_through(records: Iterable[Record], refresh: Callable[[int], None] | None = None) -> Needs:
     """Read all records, which raises their first error. `refresh` gets the count so far."""
     needs = Needs()
-    for number, record in enumerate(records, 1):
+    for number, record in _deciding(records, refresh):
         size_bytes = size_bytes_min(record)
         if size_bytes > needs.size_bytes:
             needs.size_bytes = size_bytes
@@ -178,9 +178,26 @@ def read_through(records: Iterable[Record], refresh: Callable[[int], None] | Non
             if time_ms < needs.oldest_ms or not needs.oldest_place:
                 needs.oldest_ms = time_ms
                 needs.oldest_place = place_of(record, number)
-        if refresh is not None and number % REFRESH_EVERY == 0:
-            refresh(number)
     return needs
+
+
+def _deciding(
+    records: Iterable[Record], refresh: Callable[[int], None] | None
+) -> Iterator[tuple[int, Record]]:
+    """Yield the records with their numbers, but of a chunk only the first and the largest."""
+    count = refreshed_count = 0
+    for part in parts_of(records):
+        if isinstance(part, Chunk):
+            index, largest = part.largest()
+            yield count + 1, part.first
+            yield count + 1 + index, largest
+            count += len(part.values)
+        else:
+            count += 1
+            yield count, part
+        if refresh is not None and count >= refreshed_count + REFRESH_EVERY:
+            refreshed_count = count
+            refresh(count)
 
 
 def size_bytes_min(record: Record) -> int:

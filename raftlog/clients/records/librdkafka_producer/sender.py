@@ -8,7 +8,8 @@
    refuses a whole batch because of one bad record, and this finds the bad ones.
 4. With transactions, it commits the open transaction, or aborts it after a failure.
 
-A record counts as acknowledged only when its delivery report has arrived.
+A record counts as acknowledged only when its delivery report has arrived. If the producer passes
+on only the reports of errors, the others are counted by what has left its queue.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from raftlog.clients.records.delivery_problems import (
 )
 from raftlog.clients.records.librdkafka_producer.expiry import ExpiryWatch, expiry_configs
 from raftlog.clients.records.librdkafka_producer.producers import offset_of
-from raftlog.clients.records.text.record_types import ANY_PARTITION, NOW, Record
+from raftlog.clients.records.text.record_types import NOW, Chunk, Part, Record, parts_of
 from raftlog.clients.records.text.rejects import Rejects
 
 if TYPE_CHECKING:
@@ -75,8 +76,7 @@ class Sender:
 
         `advise` may extend the reason for a refusal with what the user can do.
         """
-        # By partition: the offset after the last acknowledged record.
-        self.end_offsets: dict[int, int] = {}
+        self._latest: dict[int | None, Message] = {}  # By partition: the last acknowledged record.
         self.sent = 0
         self.acknowledged = 0
         self.failed = 0
@@ -102,8 +102,9 @@ class Sender:
         self._acks = acks
         self._rejects = rejects
         self._started_s = self._answered_s = monotonic_s()
+        self._answered_count = 0  # The acknowledgements that `_answered_s` reflects.
         self._is_silence_explained = False
-        self._watched_s = self._started_s
+        self._watch_at_s = self._started_s + SHOW_EVERY_S
         # The records of refused batches. They are sent again only if there is a rejects file.
         self._to_resend: deque[Record] = deque()
         self._is_resending = False
@@ -174,20 +175,50 @@ class Sender:
         refresh: Callable[[], None],
     ) -> None:
         """Pass the records to librdkafka, at most `rate` in a second."""
-        for record in self.interrupts.awaited(records):
+        takes_chunks = rate is None and self._takes_chunks
+        parts: Iterable[Part] = parts_of(records) if takes_chunks else records
+        for part in self.interrupts.awaited(parts):
             # A slow input may need hours for `poll_every` records.
-            self._watch_silence()
-            if self._has_timed_out:
+            if monotonic_s() >= self._watch_at_s:
+                self._watch_silence()
+            if self.first_error is not None and self._has_timed_out:
                 raise ClientError("the cluster does not take the records")
             while rate is not None and (left_s := self.sent / rate - self.elapsed_s) > 0:
-                self._producer.poll(min(left_s, SHOW_EVERY_S))
+                self._poll(min(left_s, SHOW_EVERY_S))
                 self._watch_silence()
                 refresh()
                 self.interrupts.check()
-            self._send(record)
-            if self.sent % poll_every == 0:
-                self._producer.poll(0)
+            self._send(part)
+            if self.sent % poll_every == 0 or isinstance(part, Chunk):
+                self._poll(0)
+                self._note_answers()
                 refresh()
+
+    @property
+    def _takes_chunks(self) -> bool:
+        return self._rejects is None
+
+    def _poll(self, timeout_s: float) -> None:
+        self._producer.poll(timeout_s)
+        self._count_unreported()
+
+    def _count_unreported(self, *, is_flushed: bool = False) -> None:
+        """Count the acknowledgements of a producer that reports only errors.
+
+        A failed record stays in its queue until it is reported. Unread log lines are in that queue
+        too, so the count may be too low for a moment, but never too high.
+        """
+        if self._producer.reports_only_errors:
+            waiting = 0 if is_flushed else len(self._producer)
+            self.acknowledged = max(self.acknowledged, self.sent - self.failed - waiting)
+
+    @property
+    def end_offsets(self) -> dict[int, int]:
+        """By partition: the offset after the last acknowledged record."""
+        end_offsets: dict[int, int] = {}
+        for partition, message in self._latest.items():
+            note_end(end_offsets, partition, offset_of(message))
+        return end_offsets
 
     @property
     def _has_timed_out(self) -> bool:
@@ -213,17 +244,21 @@ class Sender:
 
         self._watch_silence()
         try:
-            return self._producer.flush(SHOW_EVERY_S) > 0
+            is_waiting = self._producer.flush(SHOW_EVERY_S) > 0
         except KafkaException as error:  # The cluster refuses the producer itself.
             self.first_error = error.args[0]
+            self._count_unreported()
             self.failed = self.sent - self.acknowledged
             return False
+        self._count_unreported(is_flushed=not is_waiting)
+        return is_waiting
 
     def _watch_silence(self) -> None:
         """Watch for a vanished broker, and warn once if acknowledgements stay away."""
-        if monotonic_s() - self._watched_s < SHOW_EVERY_S:
+        if monotonic_s() < self._watch_at_s:
             return
         self._watch_connections()
+        self._note_answers()
         is_waiting = self.sent > self.acknowledged + self.failed
         silent_s = monotonic_s() - self._answered_s if is_waiting else 0
         if silent_s > STEP_S_MAX and self._acks != "0":
@@ -235,13 +270,19 @@ class Sender:
                 reason = why_no_answer(self._session, self._topic) or "the reason is not known"
             self._warn(f"no acknowledgement for {SILENCE_S_MAX:.0f} s, still trying: {reason}")
 
+    def _note_answers(self) -> None:
+        """Note the time of new acknowledgements. Reading the clock for each one would be slow."""
+        if self._answered_count != self.acknowledged:
+            self._answered_count = self.acknowledged
+            self._answered_s = monotonic_s()
+
     def _watch_connections(self) -> None:
         from confluent_kafka import KafkaException
 
-        self._watched_s = monotonic_s()
+        self._watch_at_s = monotonic_s() + SHOW_EVERY_S
         # Nobody has read the delivery reports and the log lines that arrived during a wait.
         with suppress(KafkaException):  # The next call of the producer raises it again.
-            self._producer.poll(0)
+            self._poll(0)
         self._producer.watch.begin()
 
     def _end(self, problem: ClientError | None) -> ClientError | None:
@@ -269,50 +310,54 @@ class Sender:
             return None
         return self.acknowledged + self._rejects.count
 
-    def _send(self, record: Record) -> None:
-        """Send one record.
+    def _send(self, part: Part) -> None:
+        """Send one record, or those of a chunk.
 
-        Waits while the producer's queue is full. Raises ClientError if librdkafka refuses the
+        Waits while the producer's queue is full. Raises ClientError if librdkafka refuses a
         record.
         """
-        from confluent_kafka import KafkaException
-
-        arguments: dict[str, Any] = {
-            "key": record.key,
-            "value": record.value,
-            "headers": record.headers or None,
-            "on_delivery": self._delivered,
-        }
+        pairs: Iterable[tuple[bytes | None, bytes | None]]
+        record, pairs = (
+            (part.first, part.pairs()) if isinstance(part, Chunk) else (part, [part[:2]])
+        )
+        key, _, headers, partition, timestamp_ms = record[:5]
+        report: Callable[[KafkaError | None, Message], None] = self._delivered
         if self._rejects is not None:
-            if record.key is None and self._why_key_needed is not None:
+            if key is None and self._why_key_needed is not None:
                 self._refuse_keyless(record, self._why_key_needed)
                 return
-            arguments["on_delivery"] = partial(self._delivered_or_rejected, record)
-        if record.partition != ANY_PARTITION:
-            arguments["partition"] = record.partition
-        if record.timestamp_ms != NOW:
-            arguments["timestamp"] = record.timestamp_ms
-            if text := self.expiry_watch.warning(self._topic, record.timestamp_ms, self._configs):
-                self.warn_of_expiry(text)
+            report = partial(self._delivered_or_rejected, record)
+        # confluent-kafka reads keyword arguments slowly, so only records that need them get them.
+        produce = self._producer.produce
+        if headers or timestamp_ms != NOW:
+            extras: dict[str, Any] = {"timestamp": timestamp_ms, "headers": headers or None}
+            produce = partial(produce, **extras)
+        if timestamp_ms != NOW and (
+            text := self.expiry_watch.warning(self._topic, timestamp_ms, self._configs)
+        ):
+            self.warn_of_expiry(text)
         if self.sent == self.acknowledged + self.failed:
             # No record is in flight, so the wait for an acknowledgement begins here.
             self._answered_s = monotonic_s()
-        while True:
-            try:
-                self._producer.produce(self._topic, **arguments)
-                self.sent += 1
-                return
-            except BufferError:
-                self._watch_silence()
-                self._producer.poll(SHOW_EVERY_S)
-                self.interrupts.check()
-            except KafkaException as error:
-                self.first_error = self.first_error or error.args[0]
-                problem = f"record {self.sent + 1}: {self.why_refused(error.args[0])}"
-                if self._rejects is None:
-                    raise ClientError(problem) from None
-                self._rejects.add(record.line, problem)
-                return
+            self._answered_count = self.acknowledged
+        topic = self._topic
+        for key, value in pairs:
+            while True:
+                try:
+                    produce(topic, value, key, partition, report)
+                    self.sent += 1
+                    break
+                except BufferError:
+                    self._watch_silence()
+                    self._poll(SHOW_EVERY_S)
+                    self.interrupts.check()
+                except _kafka_exception() as error:
+                    self.first_error = self.first_error or error.args[0]
+                    problem = f"record {self.sent + 1}: {self.why_refused(error.args[0])}"
+                    if self._rejects is None:
+                        raise ClientError(problem) from None
+                    self._rejects.add(record.line, problem)
+                    break
 
     def _configs(self, topic: str) -> Mapping[str, str]:
         return self.limit.run(partial(expiry_configs, self._session, topic))
@@ -349,9 +394,8 @@ class Sender:
 
     def _delivered(self, error: KafkaError | None, message: Message) -> None:
         if error is None:
-            note_end(self.end_offsets, message.partition(), offset_of(message))
+            self._latest[message.partition()] = message
             self.acknowledged += 1
-            self._answered_s = monotonic_s()
         else:
             self._fail(self._expiry or error)
 
@@ -408,6 +452,13 @@ class Sender:
         return counts if self.committed is None else f"{counts}, {self.committed:,} committed"
 
 
+def _kafka_exception() -> type[Exception]:
+    """Import the class only after an error, because an import for each record is slow."""
+    from confluent_kafka import KafkaException
+
+    return KafkaException
+
+
 def counts_text(*, sent: int, acknowledged: int | None, failed: int) -> str:
     answers = (
         "without acknowledgement" if acknowledged is None else f"{acknowledged:,} acknowledged"
@@ -459,11 +510,15 @@ class TransactionalSender(Sender):
         self._is_in_doubt = False  # True if a commit has timed out and may still succeed.
         self._do(producer.init_transactions, timeout_s)
 
-    def _send(self, record: Record) -> None:
+    @property
+    def _takes_chunks(self) -> bool:
+        return self._size is None
+
+    def _send(self, part: Part) -> None:
         if not self._is_open:
             self._do(self._producer.begin_transaction)
             self._is_open = True
-        super()._send(record)
+        super()._send(part)
         if self.sent - self.committed == self._size:
             self._commit()
 

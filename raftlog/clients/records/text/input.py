@@ -13,6 +13,7 @@ from typing import BinaryIO, Final
 from raftlog.base.system.typed_lines import drop_pasted_rest, line_bytes_max
 from raftlog.base.text.compression import lines_in
 from raftlog.base.text.decimal_marks import COMMA, POINT
+from raftlog.base.text.decoding import blocks_of, lines_of_blocks
 from raftlog.base.text.file_kinds import ARROW, AVRO, PARQUET, kind_of
 from raftlog.base.text.spelling import Spelling, as_option
 from raftlog.base.text.table_layout import Options
@@ -251,7 +252,7 @@ def lines_from(
     This call raises InvalidArgument, and the iterator raises NotText.
     """
     if encoding == AS_BYTES:
-        return iter(source)
+        return lines_of_blocks(blocks_of(source))
     try:
         "".encode(encoding or "utf-8")
     except LookupError:

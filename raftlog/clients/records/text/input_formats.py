@@ -6,17 +6,19 @@ import base64
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
-from itertools import chain
-from typing import Any, Final, TypeAlias
+from functools import partial, wraps
+from itertools import chain, count
+from typing import Any, Final, ParamSpec, TypeAlias
 
 from raftlog.base.text import exact_json
 from raftlog.base.text.decimal_marks import SEMICOLON, DecimalMarks
 from raftlog.base.text.decoding import NotText, reason_of
-from raftlog.base.text.exact_json import is_plain_json
+from raftlog.base.text.exact_json import are_plain_json, is_plain_json
+from raftlog.base.text.grouped import fused, groups_of
 from raftlog.base.text.json_documents import (
     ARRAY_OF_OBJECTS,
     TextFollows,
+    documents_before_lines,
     documents_in,
     documents_unless_lines,
     numbered_lines,
@@ -29,24 +31,19 @@ from raftlog.clients.client.errors import ClientError
 
 from . import hints
 from .field_paths import MISSING, field_in
-from .record_types import ANY_PARTITION, NOW, Headers, Record, Row
+from .record_types import ANY_PARTITION, NOW, Chunk, Headers, Part, Record, Row, records_in
 from .rejects import RefusedLines, csv_line
 
+P = ParamSpec("P")
 Refuse: TypeAlias = Callable[[bytes, str], None]  # Takes a line that can't be sent, and the reason.
-RECORD_FIELDS: Final = (
-    "key",
-    "key_base64",
-    "key_error",
-    "value",
-    "value_base64",
-    "value_error",
-    "decoded",
-    "headers",
-    "partition",
-    "timestamp",
-    "topic",
-    "offset",
+RECORD_FIELDS: Final = frozenset(
+    {"key", "key_base64", "key_error", "value", "value_base64", "value_error", "decoded"}
+    | {"headers", "partition", "timestamp", "topic", "offset"}
 )
+# `_new(Record, fields)` takes half the time of `Record(…)`, but needs all the fields.
+_new: Final = tuple.__new__
+_AFTER_LINE: Final = Record(None, None, [])[Record._fields.index("line") + 1 :]
+_AFTER_ROW: Final = _AFTER_LINE[1:]
 TABLE: Final = Options()  # The default: the whole layout of a table is detected.
 AS_BYTES: Final = "bytes"  # The value of --encoding for lines that are sent as they are.
 JSON_NAME: Final = re.compile(
@@ -55,6 +52,17 @@ JSON_NAME: Final = re.compile(
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 
 
+def _as_records(parts: Callable[P, Iterator[Part]]) -> Callable[P, Iterator[Record]]:
+    """Let a generator of records and chunks return only records. See `records_in`."""
+
+    @wraps(parts)
+    def records(*arguments: P.args, **options: P.kwargs) -> Iterator[Record]:
+        return records_in(parts(*arguments, **options))
+
+    return records
+
+
+@_as_records
 def records_of_lines(
     lines: Iterable[bytes],
     *,
@@ -69,8 +77,10 @@ def records_of_lines(
     spell: Spelling = as_option,
     name: str = "",
     is_verbatim: bool = False,
-) -> Iterator[Record]:
+) -> Iterator[Part]:
     """Yield a record for each line, or for each document of JSON that has another layout.
+
+    The lines of a block become one chunk, unless one of them needs a closer look.
 
     If the key comes from the line, blank lines are skipped. So are they if the file's `name`
     promises JSON, and then each other line, or its value after the separator, must be JSON. With
@@ -83,14 +93,59 @@ def records_of_lines(
     is_utf_8 = True
     named = None if is_verbatim else JSON_NAME.fullmatch(name)
     must_be_json = False
-    kept = _kept(refuse)
+
+    def record_of(key: bytes | None, value: bytes, line: bytes) -> Record:
+        start = (key, value, headers, partition, NOW, b"" if refuse is None else line)
+        return _new(Record, start + _AFTER_LINE)
+
+    def key_of(document: bytes, number: int) -> bytes | None:
+        if key_field is None:
+            return key
+        return _key_in(document, key_field, number, has_schema, spell)
+
+    def chunk_of(values: list[bytes], first_number: int) -> Chunk | None:
+        """Return None unless each line is a valid value as it is."""
+        if len(values) == 1 or refuse is not None or key_separator is not None:
+            return None
+        keys = [key] * len(values)
+        if key_field is not None:
+            try:
+                keys = list(map(key_of, values, count(first_number)))
+            except ClientError:
+                return None
+        elif must_be_json and not are_plain_json(values):
+            return None
+        return Chunk(record_of(keys[0], values[0], b""), keys, values)
+
+    def record_of_line(line: bytes, number: int) -> Record | None:
+        """Return None for a line that is skipped. Raises ClientError."""
+        if key_separator is not None:
+            record_key, found, value = line.partition(key_separator)
+            if not found and not line.strip():
+                return None
+            if not found:
+                separator = key_separator.decode(errors="replace")
+                reason = f"line {number} has no key separator {separator!r}"
+                raise ClientError(reason + hints.for_missing_separator(separator, spell))
+            if named and value and not _is_json(value):
+                raise ClientError(
+                    f"line {number} has no JSON after the key separator; "
+                    f"{spell('key_field')} takes the key from a field, and {_verbatim_fix(spell)}"
+                )
+            return record_of(record_key, value, line)
+        if (must_be_json or key_field is not None) and not line.strip():
+            return None
+        if must_be_json and key_field is None and not is_plain_json(line):
+            _check_document(line.decode(errors="replace"), number, spell)
+        return record_of(key_of(line, number), line, line)
+
     try:
-        lines = iter(lines)
+        lines = fused(lines)
         ahead: list[bytes] = []
         documents = None
         # A path that begins with an index means that each record is an array.
         if key_field is not None and not key_field.partition(".")[0].isdecimal():
-            documents = documents_in(lines)
+            documents = documents_before_lines(numbered_lines(lines))
         elif key_separator is None and not is_verbatim:
             must_be_json = named is not None
             is_json = named is not None and not named["lines"]
@@ -113,66 +168,45 @@ def records_of_lines(
                     "each element of the array is sent as a record with the same key; "
                     "to send one record, write the array on one line"
                 )
-        if documents is None:
-            lines = chain(ahead, lines)
 
-        first_number = 1
-        if documents is not None or key_field is not None:
+        number = 0  # The last line that was read.
+        if documents is not None:
+            ahead = []
             try:
-                for number, document in documents or numbered_lines(lines):
+                for number, document in documents:
                     try:
                         if key_field is None:
                             _check_document(document, number, spell)
-                        else:
-                            key = _key_in(
-                                document, key_field, number, has_schema=has_schema, spell=spell
-                            )
+                        whole = record_of(key_of(document, number), document, document)
                     except ClientError as error:
                         take_or_raise(refuse, document, error)
                     else:
-                        yield Record(key, document, headers, partition, line=kept(document))
-                return
+                        yield whole
             except TextFollows as text:
                 note(f"line {text.number} is not JSON, so from there each line is sent as a record")
-                first_number = text.number
-                lines = chain([text.line], lines)
+                number = text.number - 1
+                ahead = [text.line]
 
-        defaults = Record(None, None, [])[Record._fields.index("line") + 1 :]
-        for number, raw in enumerate(lines, first_number):
-            line = raw.rstrip(b"\r\n")
+        for block in chain(ahead, groups_of(lines)):
+            values = block.removesuffix(b"\n").split(b"\n")
+            if b"\r" in block:
+                values = [value.rstrip(b"\r") for value in values]
+            first_number = number + 1
+            number += len(values)
             # Only the first line that is not UTF-8 is looked at, so there is at most one warning.
-            problem = _encoding_problem(line, spell) if is_utf_8 and not line.isascii() else None
-            if problem is not None:
-                is_utf_8 = False
-                if problem:
-                    note(f"line {number}: {problem}")
-            if must_be_json and not is_plain_json(line):
-                if not line.strip():
-                    continue
+            if is_utf_8 and key_field is None:
+                is_utf_8 = _check_encoding(block, first_number, note, spell)
+            if chunk := chunk_of(values, first_number):
+                yield chunk
+                continue
+            for line_number, line in enumerate(values, first_number):
                 try:
-                    _check_document(line.decode(errors="replace"), number, spell)
+                    record = record_of_line(line, line_number)
                 except ClientError as error:
                     take_or_raise(refuse, line, error)
-                    continue
-            if key_separator is None:
-                # This takes 0.2 µs less than `Record(…)`, about as long as a line's check.
-                start = (key, line, headers, partition, NOW, b"" if refuse is None else line)
-                yield tuple.__new__(Record, start + defaults)
-                continue
-            record_key, found, value = line.partition(key_separator)
-            if found and named and value and not _is_json(value):
-                reason = (
-                    f"line {number} has no JSON after the key separator; "
-                    f"{spell('key_field')} takes the key from a field, and {_verbatim_fix(spell)}"
-                )
-                take_or_raise(refuse, line, ClientError(reason))
-            elif found:
-                yield Record(record_key, value, headers, partition, line=kept(line))
-            elif line.strip():
-                separator = key_separator.decode(errors="replace")
-                reason = f"line {number} has no key separator {separator!r}"
-                reason += hints.for_missing_separator(separator, spell)
-                take_or_raise(refuse, line, ClientError(reason))
+                else:
+                    if record is not None:
+                        yield record
     except NotText as error:
         raise ClientError(str(error)) from None
 
@@ -235,11 +269,6 @@ def take_or_raise(refuse: Refuse | None, line: bytes, problem: ClientError) -> N
     refuse(line, str(problem))
 
 
-def _kept(refuse: Refuse | None) -> Callable[[bytes], bytes]:
-    """Return a function that gives `Record.line`: the line if it may be refused, or else b""."""
-    return bytes if refuse is not None else lambda line: b""
-
-
 def _encoding_fix(spell: Spelling) -> str:
     return (
         f"save the file as UTF-8, or give its encoding with {spell('encoding')}, "
@@ -247,25 +276,28 @@ def _encoding_fix(spell: Spelling) -> str:
     )
 
 
-def _encoding_problem(line: bytes, spell: Spelling) -> str | None:
-    """Return None for a line in UTF-8, and a warning for text in another encoding.
+def _check_encoding(
+    block: bytes, first_number: int, note: Callable[[str], None], spell: Spelling
+) -> bool:
+    """Return True for lines in UTF-8. Warn if the first other line is text in another encoding.
 
-    Return an empty string for binary data, which is recognised by its control characters.
+    Binary data is recognised by its control characters.
     """
     try:
-        line.decode()
+        block.decode()
     except UnicodeDecodeError as error:
-        is_binary = any(byte < 32 and byte != 9 for byte in line)
-        if is_binary:
-            return ""
-        return (
-            f"{reason_of(error)}, so its bytes are sent as they are; if this is text, "
-            f"{_encoding_fix(spell)}"
-        )
-    return None
+        index = block.count(b"\n", 0, error.start)
+        line = block.split(b"\n")[index].rstrip(b"\r")
+        if not any(byte < 32 and byte != 9 for byte in line):
+            note(
+                f"line {first_number + index}: {reason_of(error)}, so its bytes are sent as they "
+                f"are; if this is text, {_encoding_fix(spell)}"
+            )
+        return False
+    return True
 
 
-def _key_in(line: bytes, path: str, number: int, *, has_schema: bool, spell: Spelling) -> bytes:
+def _key_in(line: bytes, path: str, number: int, has_schema: bool, spell: Spelling) -> bytes:
     """Return the field of a JSON line that is the key. Raises ClientError."""
     try:
         found = field_in(exact_json.loads(line), path, has_branches=has_schema)
@@ -333,14 +365,9 @@ def records_of_csv(
                 )
                 take_or_raise(None if rejects is None else rejects.add, line, problem)
                 continue
-            yield Record(
-                row_key,
-                json.dumps(fields, ensure_ascii=False).encode(),
-                headers,
-                partition,
-                line=line,
-                row=Row(fields, table.line, marks, key_column),
-            )
+            row = _new(Row, (fields, table.line, marks, key_column))
+            start = (row_key, exact_json.dumps(fields), headers, partition, NOW, line, row)
+            yield _new(Record, start + _AFTER_ROW)
             # The row was refused, but that is not enough: earlier rows may have been misread.
             if marks.conflict:
                 raise ClientError(f"line {table.line}: {marks.conflict}")
@@ -367,25 +394,26 @@ def records_of_json(
 
     `headers` are added to each record. `partition` replaces the one in the line if it is not None.
     """
-    kept = _kept(refuse)
     try:
         for number, line in documents_in(lines):
             try:
-                record = record_of_json(line, spell)
+                record = record_of_json(line, spell, headers, partition, refuse is not None)
             except (ValueError, RecursionError) as error:
                 reason = f"line {number} is not a valid record: {_reason(error, spell)}"
                 take_or_raise(refuse, line, ClientError(reason))
-                continue
-            yield record._replace(
-                headers=record.headers + headers,
-                partition=record.partition if partition is None else partition,
-                line=kept(line),
-            )
+            else:
+                yield record
     except NotText as error:
         raise ClientError(str(error)) from None
 
 
-def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
+def record_of_json(
+    line: bytes,
+    spell: Spelling,
+    more_headers: Headers,
+    chosen_partition: int | None,
+    keeps_line: bool,
+) -> Record:
     """Parse one record in the form that `consume --json` prints.
 
         {"key": "k", "value": "v", "headers": [["h", "text"]], "timestamp": 1700000000000}
@@ -396,13 +424,14 @@ def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
     was read. `key_error` and `value_error` say that a schema could not decode the bytes, so they
     are not encoded either. `decoded` says that the record was read with its schemas.
 
+    `more_headers` are added, and `chosen_partition` replaces the line's unless it is None.
     Raises ValueError for anything else, so that no part of a line is lost.
     """
     fields = exact_json.loads_strictly(line)
     if not isinstance(fields, dict):
         raise ValueError("it is not a JSON object")
-    unknown = next((name for name in fields if name not in RECORD_FIELDS), None)
-    if unknown is not None:
+    if not RECORD_FIELDS.issuperset(fields):
+        unknown = next(name for name in fields if name not in RECORD_FIELDS)
         raise ValueError(
             hints.for_kcat_dump(line, spell)
             or f"unknown field {unknown!r}; "
@@ -413,22 +442,31 @@ def record_of_json(line: bytes, spell: Spelling = as_option) -> Record:
             'it has no "value"; a tombstone, which deletes its key from a compacted topic, '
             'says "value": null'
         )
-    partition = _integer(fields, "partition")
-    timestamp_ms = _timestamp(fields)
+    partition = _integer(fields, "partition") if "partition" in fields else None
+    timestamp_ms = _timestamp(fields) if "timestamp" in fields else None
     if partition is not None and partition < 0:
         raise ValueError("'partition' is negative")
     if timestamp_ms == NOW:
         raise ValueError("librdkafka can't send the timestamp 0")
-    return Record(
-        _content(fields, "key"),
-        _content(fields, "value"),
-        _headers(fields.get("headers")),
+    if chosen_partition is not None:
+        partition = chosen_partition
+    source = fields.get("topic")
+    as_bytes = ("key",) if fields.get("key_error") else ()
+    parts = (
+        _content(fields, "key", "key_base64"),
+        _content(fields, "value", "value_base64"),
+        (_headers(given) if (given := fields.get("headers")) else []) + more_headers,
         ANY_PARTITION if partition is None else partition,
         NOW if timestamp_ms is None else timestamp_ms,
-        source=fields["topic"] if isinstance(fields.get("topic"), str) else "",
-        as_bytes=tuple(part for part in ("key", "value") if fields.get(f"{part}_error")),
-        is_decoded=bool(fields.get("decoded")),
+        line if keeps_line else b"",
+        None,  # row
+        source if isinstance(source, str) else "",
+        (*as_bytes, "value") if fields.get("value_error") else as_bytes,
+        None,  # other_forms
+        False,  # is_copy
+        bool(fields.get("decoded")),
     )
+    return _new(Record, parts)
 
 
 def _reason(error: Exception, spell: Spelling) -> str:
@@ -443,8 +481,11 @@ def _reason(error: Exception, spell: Spelling) -> str:
 
 
 def _integer(fields: Mapping[str, Any], name: str) -> int | None:
-    value = exact_json.whole(fields.get(name))
-    if value is not None and type(value) is not int:  # A bool is an int too.
+    value = fields.get(name)
+    if type(value) is int:  # A bool is an int too.
+        return value
+    value = exact_json.whole(value)
+    if value is not None and type(value) is not int:
         raise ValueError(f"{name!r} is not an integer")
     return value
 
@@ -454,8 +495,8 @@ def _timestamp(fields: Mapping[str, Any]) -> int | None:
 
     A record with an `offset` was read from a topic, so its timestamp is taken as it is.
     """
-    value = exact_json.whole(fields.get("timestamp"))
-    if not isinstance(value, (str, int)) or "offset" in fields:
+    value = None if "offset" in fields else exact_json.whole(fields.get("timestamp"))
+    if not isinstance(value, (str, int)):
         return _integer(fields, "timestamp")
     try:
         return timestamp_of(value)
@@ -463,12 +504,12 @@ def _timestamp(fields: Mapping[str, Any]) -> int | None:
         raise ValueError(f"'timestamp' {error}") from None
 
 
-def _content(fields: Mapping[str, Any], name: str) -> bytes | None:
+def _content(fields: Mapping[str, Any], name: str, base64_name: str) -> bytes | None:
     """Return the bytes of the key or the value, as `name` says."""
-    if name + "_base64" in fields:
+    if base64_name in fields:
         if name in fields:
-            raise ValueError(f"it has both {name!r} and '{name}_base64'")
-        return _bytes_of_base64(fields[name + "_base64"])
+            raise ValueError(f"it has both {name!r} and {base64_name!r}")
+        return _bytes_of_base64(fields[base64_name])
     value = fields.get(name)
     if value is None:
         return None
@@ -477,7 +518,7 @@ def _content(fields: Mapping[str, Any], name: str) -> bytes | None:
 
 def _headers(given: Any) -> Headers:
     """Parse the headers of a line: an object, or a list of pairs, which may repeat a name."""
-    pairs = list(given.items()) if isinstance(given, dict) else given or []
+    pairs = list(given.items()) if isinstance(given, dict) else given
     if not (
         isinstance(pairs, list)
         and all(

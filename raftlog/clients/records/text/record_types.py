@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from raftlog.base.text.decimal_marks import DecimalMarks
+from raftlog.base.text.grouped import grouped, groups_of
 
 Headers: TypeAlias = list[tuple[str, bytes | None]]
 
@@ -40,6 +41,43 @@ class Record(NamedTuple):
     other_forms: Callable[[str], Iterable[tuple[Any, bytes]]] | None = None
     is_copy: bool = False  # If the topic lacks its partition, its key chooses one.
     is_decoded: bool = False  # It was read with a registry, from a topic with a schema.
+
+
+class Chunk(NamedTuple):
+    """Records to produce that differ only in their keys and values. All have a key, or none."""
+
+    first: Record
+    keys: Sequence[bytes | None]
+    values: Sequence[bytes]
+
+    def records(self) -> Iterator[Record]:
+        rest = self.first[2:]
+        # This takes half the time of `Record(…)`.
+        return (tuple.__new__(Record, pair + rest) for pair in self.pairs())
+
+    def pairs(self) -> Iterator[tuple[bytes | None, bytes | None]]:
+        return zip(self.keys, self.values, strict=True)
+
+    def largest(self) -> tuple[int, Record]:
+        """Return the first of the largest records, and its index."""
+        sizes = list(map(len, self.values))
+        if self.first.key is not None:
+            sizes = [size + len(key or b"") for size, key in zip(sizes, self.keys, strict=True)]
+        index = sizes.index(max(sizes))
+        return index, self.first._replace(key=self.keys[index], value=self.values[index])
+
+
+Part: TypeAlias = Record | Chunk
+
+
+def records_in(parts: Iterable[Part]) -> Iterator[Record]:
+    """Return the records of the parts, so that `parts_of` finds the chunks again."""
+    return grouped(parts, lambda part: part.records() if isinstance(part, Chunk) else (part,))
+
+
+def parts_of(records: Iterable[Record]) -> Iterator[Part]:
+    """Return the records that are left, in chunks if they were read that way."""
+    return groups_of(records)
 
 
 class Consumed(NamedTuple):
