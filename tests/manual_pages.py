@@ -25,13 +25,6 @@ def blocks(page: str) -> list[tuple[str, str]]:
     ]
 
 
-def split_readme() -> tuple[str, str]:
-    """Return README without its section on the quorum, which has its own clusters, and that one."""
-    page = (ROOT / "README.md").read_text(encoding="utf-8")
-    (section,) = re.findall(r"^## A quorum.*?(?=^## )", page, re.MULTILINE | re.DOTALL)
-    return page.replace(section, ""), section
-
-
 def steps(console: str) -> list[tuple[str, list[str]]]:
     """Return each command of a block with `$` prompts, and the lines of its output."""
     return [

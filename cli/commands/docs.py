@@ -32,7 +32,7 @@ HEADING_OR_CODE: Final = re.compile(
 LINK_OR_COMMENT: Final = re.compile(r"!?\[([^\]]*)\]\([^)]*\)|<!--(?s:.*?)-->")
 FOUND_MAX: Final = 12
 EXCERPT_CHARS: Final = 90
-HISTORY: Final = ("changelog", "earlier-upgrade-notes")  # A search lists these pages last.
+HISTORY: Final = "changelog"  # A search lists this page last.
 
 
 class Found(NamedTuple):
@@ -109,7 +109,7 @@ def search(wanted: str) -> list[Found]:
             counts = [len(each.findall(f"{title} {body}")) for each in patterns]
             if all(counts):
                 in_body = phrase.search(body)
-                rank = (path.stem in HISTORY, not phrase.search(title), not in_body, -min(counts))
+                rank = (path.stem == HISTORY, not phrase.search(title), not in_body, -min(counts))
                 text = _excerpt(body, in_body or patterns[-1].search(body))
                 ranked.append((rank, Found(path.stem, title, text)))
     return [found for _, found in sorted(ranked)]

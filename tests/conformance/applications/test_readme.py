@@ -20,10 +20,9 @@ import pytest
 
 from raftlog.compile import missing_tools
 from raftlog.ops.local.ports import free_ports
-from tests.manual_pages import split_readme
 
 ROOT = Path(__file__).parents[3]
-README, _ = split_readme()
+README = (ROOT / "README.md").read_text(encoding="utf-8")
 TIMEOUT_S = 600
 SCHEMAS = {
     "AVRO": '"int"',
@@ -95,11 +94,13 @@ def code_of_nodes(tree: Path) -> str:
     return shell(shlex.join(["python", "-P", "-c", program]), tree).stdout.strip()
 
 
-def test_one_install_command_has_the_extras_of_all_examples() -> None:
-    (install,) = re.findall(r"pip install [^`\n]*", README)
+def test_each_example_follows_the_installation_that_it_needs() -> None:
+    assert "`pip install pytest`" in README.partition("```python")[0]
     # The extras for lakes include `tables`, which `raftlog sql` needs.
-    needed = {"all", "pytest", *re.findall(r"(?:--|capture )(delta|iceberg|postgres)", README)}
-    assert needed <= set(re.findall(r"\w+", install))
+    needed = {"all", *re.findall(r"(?:--|capture )(delta|iceberg|postgres)", README)}
+    before_the_tools = README.partition("\nraftlog http ")[0]
+    (extras,) = re.findall(r'pip install -e "\.\[(.*?)\]"', before_the_tools)
+    assert needed <= set(extras.split(","))
 
 
 def test_the_tour(tree: Path) -> None:

@@ -20,7 +20,7 @@ from clusters.postgres_server import PostgresServer, installations
 
 from raftlog.ops.local.ports import free_ports
 from tests.in_process import outcome_of, run_here
-from tests.manual_pages import split_readme, typed_lines
+from tests.manual_pages import ROOT, typed_lines
 from tests.waiting import WAIT_S, eventually
 
 pytestmark = [pytest.mark.failover, pytest.mark.long]
@@ -82,7 +82,7 @@ def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", f"127.0.0.1:{first}")
-    page, _ = split_readme()
+    page = (ROOT / "README.md").read_text(encoding="utf-8")
     page = page.replace("8082", str(http_port))
     page = page.replace("scripts/up", f"raftlog up --base-port {first} --no-console")
     reader = Reader(page.replace("postgresql://cdc@db/shop", database_url))
@@ -97,35 +97,3 @@ def test_each_line(database_url: str, tmp_path: Path, monkeypatch: pytest.Monkey
         with reader.running("capture"), reader.running("sink"):
             eventually(lambda: list(Path("lake/items").rglob("*.parquet")), "the copy")
     assert reader.lines == []
-
-
-def test_the_quorum_is_written_to_and_loses_its_leader(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    ports = iter(free_ports(6))
-    _, section = split_readme()
-    script = "\n".join(typed_lines(section)).replace("2502$n", "${ports[$n]}")
-    for number in (1, 2, 3):
-        client_port = next(ports)
-        script = script.replace(f":2501{number}", f":{next(ports)}")
-        script = script.replace(f":2502{number}", f":{client_port}")
-        script = f"ports[{number}]={client_port}\n{script}"
-    with subprocess.Popen(
-        ["bash", "-c", script],
-        cwd=tmp_path,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        start_new_session=True,
-    ) as shell:
-        try:
-            output, errors = shell.communicate(timeout=3 * WAIT_S)
-        except subprocess.TimeoutExpired:
-            os.killpg(shell.pid, signal.SIGKILL)
-            raise
-    assert shell.returncode == 0, errors
-    assert "1 acknowledged" in errors
-    assert not re.search("No such process|not a child", errors)
-    assert re.search(r"orders-\d: leader (\d) -> .*\(node \1 is fenced\)", output)
-    assert not list(tmp_path.glob("node-*"))
