@@ -37,8 +37,6 @@ _MYPY_INI: Final = """
 [mypy]
 ignore_missing_imports = True
 follow_imports = silent
-[mypy-google_crc32c.*]
-follow_imports = skip
 """
 _SETUP: Final = """
 import sys

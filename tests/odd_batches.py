@@ -12,7 +12,7 @@ import socket
 import struct
 from collections.abc import Iterable
 
-import google_crc32c
+import crc32c
 import lz4.frame
 import snappy
 import zstandard
@@ -50,7 +50,7 @@ def records(
 def batch_of(payload: bytes, codec: int = NONE, *, count: int = 3) -> bytes:
     covered = struct.pack(">hiqqqhii", codec, count - 1, TIME_MS, TIME_MS, -1, -1, -1, count)
     covered += payload
-    return struct.pack(">qiibI", 0, len(covered) + 9, -1, 2, google_crc32c.value(covered)) + covered
+    return struct.pack(">qiibI", 0, len(covered) + 9, -1, 2, crc32c.crc32c(covered)) + covered
 
 
 def gzipped(content: bytes) -> bytes:

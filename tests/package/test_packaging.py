@@ -20,7 +20,6 @@ import raftlog.types
 from raftlog.base import extras
 from raftlog.base.errors import ConfigError
 from raftlog.base.extras import needed_for
-from raftlog.base.protocol import checksum
 from raftlog.base.version import VERSION
 from raftlog.clients.client.session import Session
 from raftlog.clients.records.librdkafka_producer.producers import open_producer
@@ -92,13 +91,6 @@ def test_a_version_below_the_bound_is_refused(name: str) -> None:
     module.__version__ = "0.9.0"
     with pytest.raises(ConfigError, match=rf"package {name} \(0.9.0 is older than {bound}\)"):
         extras.require_version("it", module, extra="tables")
-
-
-def test_a_checksum_library_that_takes_only_bytes_is_replaced(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("google_crc32c.cext.extend", lambda _, data: bytes.__len__(data))
-    assert checksum._fastest()(0, memoryview(b"123456789")) == 0xE3069283
 
 
 @pytest.mark.parametrize("client", ["producer", "consumer"])

@@ -33,7 +33,7 @@ PLATFORMS = {
     "macOS 13 on Intel": ["macosx_13_0_x86_64"],
     "Windows": ["win_amd64"],
 }
-BUILT_WITHOUT_COMPILER = ("pysyncobj", "crcmod", "google-crc32c")
+BUILT_WITHOUT_COMPILER = ("pysyncobj", "crcmod")
 
 
 def requirements() -> dict[str, str]:
@@ -97,7 +97,7 @@ def test_the_plain_installation_has_wheels(
 @pytest.mark.long
 @pytest.mark.parametrize(
     "names",
-    [("google-crc32c",), pytest.param(BUILT_WITHOUT_COMPILER, marks=pytest.mark.soak)],
+    [("crcmod",), pytest.param(BUILT_WITHOUT_COMPILER, marks=pytest.mark.soak)],
     ids=["one", "all"],
 )
 def test_the_other_packages_are_built_without_a_compiler(

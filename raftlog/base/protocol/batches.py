@@ -21,7 +21,7 @@ from raftlog.base.errors import (
     UnsupportedForMessageFormat,
 )
 from raftlog.base.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, ProducerEpoch, ProducerId
-from raftlog.base.protocol.checksum import crc32c, extend
+from raftlog.base.protocol.checksum import crc32c
 from raftlog.base.protocol.compression import Compression, compress, decompress, decompress_bounded
 from raftlog.base.protocol.varints import read_varint
 
@@ -295,7 +295,7 @@ def sole_batch(frame: bytes, start: int, end: int) -> CheckedBatch | None:
             attributes and (attributes & CONTROL or attributes & COMPRESSION_MASK > COMPRESSION_MAX)
         )
         or (producer_id >= 0 and (sequence < 0 or epoch < 0))
-        or extend(0, covered) != crc
+        or crc32c(covered) != crc
     ):
         return None
     return header, covered
@@ -337,7 +337,7 @@ def whole_batch(view: memoryview, position: int) -> HeaderFields | None:
         or magic != MAGIC
         or last_delta < 0
         or count < 0
-        or extend(0, view[position + CRC_START : end]) != crc
+        or crc32c(view[position + CRC_START : end]) != crc
     ):
         # The batch is invalid. One of these two calls raises the specific error.
         size_at(view, position)
@@ -418,7 +418,7 @@ def stamp(
         log_append_time_ms,
         *header[9:],  # From the producer id to the record count.
     )
-    crc = extend(crc32c(after_crc), batch[HEADER_BYTES : header.size_bytes])
+    crc = crc32c(batch[HEADER_BYTES : header.size_bytes], crc32c(after_crc))
     return _BEFORE_CRC.pack(base_offset, header.length, leader_epoch, MAGIC, crc) + after_crc
 
 

@@ -1,70 +1,34 @@
-"""CRC-32C (Castagnoli), the checksum of record batches and producer snapshots.
+"""CRC-32C (Castagnoli), the checksum of record batches, snapshots and small state files.
 
-The first of these packages that works computes it:
-
-1. google-crc32c uses a CPU instruction: 15 GiB/s on one core. It has no build for Alpine, and
-   refuses a memoryview before version 1.9.1.
-2. crc32c, a dependency of kio, does the same with more overhead for each call.
-3. crcmod works everywhere: 0.23 GiB/s if it was compiled.
+`crc32c(data)` returns the checksum, and `crc32c(data, value)` continues the checksum `value`. It
+reads a memoryview in place, with a CPU instruction where there is one.
 """
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Callable
 from functools import cache
-from typing import Final, TypeAlias
+from typing import Final
 
-from raftlog.base.environment import Buffer
+from crc32c import crc32c
 
-Extend: TypeAlias = Callable[[int, Buffer], int]
+__all__ = ["crc32c", "state_file_crc32c"]
+
+# Without its C extension, crcmod takes about 1 ms for this many bytes.
+SMALL_BYTES_MAX: Final = 16 * 1024
+
+
+def state_file_crc32c(content: bytes) -> int:
+    """Return the checksum of a state file, which crcmod computes. It equals that of `crc32c`.
+
+    A file that lists thousands of logs goes to `crc32c`, so that it does not hold the event loop.
+    """
+    return _crcmod_function()(content) if len(content) <= SMALL_BYTES_MAX else crc32c(content)
 
 
 @cache
-def _crcmod_crc32c() -> Callable[[Buffer, int], int]:
-    import crcmod.predefined  # Few systems need it.
+def _crcmod_function() -> Callable[[bytes], int]:
+    import crcmod.predefined  # Most commands read no state file.
 
-    found: Callable[[Buffer, int], int] = crcmod.predefined.mkPredefinedCrcFun("crc-32c")
-    return found
-
-
-def portable_extend(value: int, data: Buffer) -> int:
-    """As `extend` below, by crcmod."""
-    return _crcmod_crc32c()(data, value)
-
-
-def _second_fastest() -> Extend:
-    try:
-        from crc32c import crc32c as of_data
-    except ImportError:
-        return portable_extend
-    return lambda value, data: of_data(data, value)
-
-
-def _fastest() -> Extend:
-    with warnings.catch_warnings():
-        # Without its C extension, google-crc32c warns about its fallback. That fallback is slower
-        # than crcmod, and is not used here.
-        warnings.simplefilter("ignore")
-        try:
-            from google_crc32c.cext import extend as accelerated
-        except ImportError:
-            return _second_fastest()
-    try:
-        # Nodes check batches in place, in their receive buffers.
-        accelerated(0, memoryview(bytearray(1)))
-    except TypeError:
-        return _second_fastest()
-    found: Extend = accelerated
-    return found
-
-
-extend: Final[Extend] = _fastest()
-"""`extend(value, data)` continues the checksum `value` over `data`.
-
-Pass 0 as `value` to start a new checksum.
-"""
-
-
-def crc32c(data: Buffer) -> int:
-    return extend(0, data)
+    function: Callable[[bytes], int] = crcmod.predefined.mkPredefinedCrcFun("crc-32c")
+    return function

@@ -22,7 +22,7 @@ from raftlog.base.errors import (
 )
 from raftlog.base.protocol import batches, compression
 from raftlog.base.protocol.batches import Compression, Record
-from raftlog.base.protocol.checksum import _second_fastest, crc32c, portable_extend
+from raftlog.base.protocol.checksum import crc32c, state_file_crc32c
 from raftlog.base.protocol.compression import compress, decompress, decompress_bounded
 from raftlog.base.protocol.control_records import ControlType, control_record_key
 from raftlog.base.protocol.produced_content import produced_content
@@ -79,8 +79,8 @@ def test_round_trip(records: list[Record], compression: Compression, base_offset
     assert header.max_timestamp_ms == max(record.timestamp_ms for record in records)
     assert (
         header.crc
-        == portable_extend(0, batch[21:])
-        == _second_fastest()(crc32c(batch[21:30]), memoryview(batch)[30:])
+        == state_file_crc32c(batch[21:])
+        == crc32c(memoryview(batch)[30:], crc32c(batch[21:30]))
     )
 
 

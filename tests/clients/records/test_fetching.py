@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
-import google_crc32c
+import crc32c
 import pytest
 
 from raftlog.base.codes import Code
@@ -194,7 +194,7 @@ def test_a_batch_whose_header_hides_records_is_damaged(
 ) -> None:
     data = bytearray(batch(0, b"a", b"b", b"c"))
     data[position : position + 4] = value.to_bytes(4)
-    data[17:21] = google_crc32c.value(bytes(data[21:])).to_bytes(4)
+    data[17:21] = crc32c.crc32c(bytes(data[21:])).to_bytes(4)
     with pytest.raises(ClientError, match=f"t-0: the batch at offset 0 can't be read: .*{reason}"):
         list(Batches(PARTITION, bytes(data), 0).checked())
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import random
+from unittest import mock
 
 import pytest
 
+from raftlog.base.protocol import checksum
 from raftlog.base.protocol.checksum import crc32c
 from raftlog.base.slices import at_once
 from raftlog.node.storage.side_files.bit_flips import with_bit_restored
@@ -49,3 +51,15 @@ def test_one_bit_is_found_in_a_large_batch_and_two_are_not() -> None:
         first, second = rng.sample(range(8 * len(content)), 2)
         assert at_once(with_bit_restored(flipped(content, first), crc32c(content))) == content
         assert at_once(with_bit_restored(flipped(content, first, second), crc32c(content))) is None
+
+
+def test_crcmod_computes_the_checksums_of_small_files() -> None:
+    with mock.patch.object(checksum, "crc32c", side_effect=AssertionError):
+        assert checksum.state_file_crc32c(b"123456789") == 0xE3069283
+        assert verified(with_checksum(PLAIN)) == CONTENT
+
+
+@pytest.mark.parametrize("size", [0, 300, checksum.SMALL_BYTES_MAX, checksum.SMALL_BYTES_MAX + 1])
+def test_state_files_and_batches_have_the_same_checksum(size: int) -> None:
+    content = random.Random(size).randbytes(size)
+    assert checksum.state_file_crc32c(content) == crc32c(memoryview(bytearray(content)))

@@ -17,9 +17,9 @@ from io import BytesIO
 from random import Random
 from typing import Any
 
+import crc32c
 import duckdb
 import fastavro
-import google_crc32c
 import numpy as np
 import polars
 import pyarrow as pa
@@ -538,7 +538,7 @@ def batch_of(rng: Random, base_offset: int) -> bytes:
         )
         + content
     )
-    return struct.pack(">qiibI", base_offset, len(rest) + 9, 0, 2, google_crc32c.value(rest)) + rest
+    return struct.pack(">qiibI", base_offset, len(rest) + 9, 0, 2, crc32c.crc32c(rest)) + rest
 
 
 def test_the_table_of_steps_has_the_size_of_each_short_record() -> None:

@@ -19,7 +19,7 @@ import msgspec
 
 from raftlog.base.environment import Files
 from raftlog.base.errors import StorageError
-from raftlog.base.protocol.checksum import crc32c
+from raftlog.base.protocol.checksum import state_file_crc32c
 from raftlog.node.storage.side_files import checkpoints
 
 CLOCK_FILE: Final = "raftlog-clock"
@@ -46,13 +46,13 @@ class SavedTime(msgspec.Struct, frozen=True, kw_only=True):
 
     def format(self) -> bytes:
         line = msgspec.json.encode(self)
-        return b"%s\n%08x\n" % (line, crc32c(line))
+        return b"%s\n%08x\n" % (line, state_file_crc32c(line))
 
     @classmethod
     def parse(cls, content: bytes) -> SavedTime:
         """Parse the content of the file. Raises ValueError if it is damaged or too new."""
         line, _, checksum = content.partition(b"\n")
-        if checksum != b"%08x\n" % crc32c(line):
+        if checksum != b"%08x\n" % state_file_crc32c(line):
             raise ValueError("its checksum is wrong")
         try:
             saved = msgspec.json.decode(line, type=cls)

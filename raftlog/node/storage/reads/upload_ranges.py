@@ -23,7 +23,7 @@ from raftlog.base.errors import (
 )
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_TIMESTAMP, Offset
 from raftlog.base.protocol.batches import iterate_headers, verify
-from raftlog.base.protocol.checksum import extend
+from raftlog.base.protocol.checksum import crc32c
 from raftlog.base.slices import in_slices, others_run
 from raftlog.node.core.archive.objects import (
     ABORTED_ENTRY,
@@ -248,7 +248,7 @@ class _Checksums:
             part = rest[: BLOCK_BYTES - filled_bytes]
             rest = rest[BLOCK_BYTES - filled_bytes :]
             checksum = self.blocks.pop() if filled_bytes else 0
-            self.blocks.append(extend(checksum, part))
+            self.blocks.append(crc32c(part, checksum))
             self.size_bytes += len(part)
 
 

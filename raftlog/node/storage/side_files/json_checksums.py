@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from typing import Final
 
-from raftlog.base.protocol.checksum import crc32c
+from raftlog.base.protocol.checksum import state_file_crc32c
 from raftlog.base.slices import at_once
 from raftlog.node.storage.side_files.bit_flips import with_bit_restored
 
@@ -53,7 +53,7 @@ def verified(content: bytes) -> bytes:
 
 
 def _ending_for(body: bytes) -> bytes:
-    return b'%s%08x"}' % (_KEY, crc32c(body))
+    return b'%s%08x"}' % (_KEY, state_file_crc32c(body))
 
 
 def _require_object(content: bytes) -> None:

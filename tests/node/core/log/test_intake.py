@@ -32,7 +32,7 @@ from raftlog.base.protocol.batches import (
     parse_header,
     verify,
 )
-from raftlog.base.protocol.checksum import portable_extend
+from raftlog.base.protocol.checksum import state_file_crc32c
 from raftlog.base.protocol.compression import compress
 from raftlog.base.protocol.record_scan import RECORD_ERRORS_MAX
 from raftlog.node.core.log.batch_validation import BatchValidation
@@ -154,7 +154,7 @@ def test_a_conversion_keeps_the_records(
     new = verify(converted)
     assert new._replace(crc=0, length=0) == old._replace(crc=0, length=0, attributes=NAMES[target])
     assert new.size_bytes == len(converted)
-    assert new.crc == portable_extend(0, converted[21:])
+    assert new.crc == state_file_crc32c(converted[21:])
     expected = [
         (index, r.timestamp_ms, r.key, r.value, r.headers) for index, r in enumerate(records)
     ]

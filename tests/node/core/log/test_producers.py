@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftlog.base.errors import InvalidProducerEpoch, NotEnoughReplicas, OutOfOrderSequenceNumber
 from raftlog.base.protocol.batches import BatchHeader, Record, encode_batch, parse_header
-from raftlog.base.protocol.checksum import portable_extend
+from raftlog.base.protocol.checksum import state_file_crc32c
 from raftlog.base.slices import at_once
 from raftlog.node.core.log.producers import PRODUCERS_PER_SLICE, EndMarker, ProducerStates
 from raftlog.node.core.log.unknown_producers import (
@@ -267,7 +267,7 @@ def test_snapshot_layout() -> None:
     content = snapshot_of(states)
     version, crc, count = struct.unpack_from(">hIi", content)
     assert (version, count) == (1, 1)
-    assert crc == portable_extend(0, content[6:])
+    assert crc == state_file_crc32c(content[6:])
     assert struct.unpack_from(">qhiqiqiq", content, 10) == (PRODUCER, 2, 12, 102, 2, T0, -1, -1)
     assert len(snapshot_of(ProducerStates())) == 10
 
