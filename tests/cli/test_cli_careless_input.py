@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import shlex
-import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from raftlog_cli.commands.records.printer import coloured_json
@@ -101,13 +101,33 @@ def test_grep(pattern: str, value: bytes, is_found: bool) -> None:
     assert compile_filter(key=None, grep=pattern, where=None)(consumed(value)) is is_found
 
 
-@pytest.mark.skipif(
-    not hasattr(signal, "setitimer"), reason="this system has no timer that stops a search"
-)
-def test_a_search_with_backtracking_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_search_with_backtracking_is_stopped_in_any_thread(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(patterns, "SEARCH_S_MAX", 0.01)
-    with pytest.raises(ClientError, match="orders-0, offset 7: --grep: the search takes more than"):
-        compile_filter(key=None, grep=r"^(a+)+\1$", where=None)(consumed(b"a" * 60 + b"!"))
+    is_wanted = compile_filter(key=None, grep=r"^(a|aa)+\1$", where=None)
+    with (
+        ThreadPoolExecutor(1) as thread,
+        pytest.raises(ClientError, match="orders-0, offset 7: --grep: the search takes more than"),
+    ):
+        thread.submit(is_wanted, consumed(b"a" * 60 + b"!")).result()
+    monkeypatch.undo()
+    assert not patterns.searcher(b"tea.{0,100}[XY]")(b"green tea, " * 5000)
+
+
+@pytest.mark.parametrize(
+    "pattern", ["T.e", "T[éè]e", "(?i)tÉe", "Tée", r"(?<=T).e", r"\xc3\xa9", "茶$"], ids=ascii
+)
+def test_a_search_finds_characters_beyond_ascii(pattern: str) -> None:
+    is_in = patterns.searcher(pattern.encode())
+    assert [is_in(data) for data in ("Tée 茶\n".encode(), b"Te", b"\xffT")] == [True, False, False]
+
+
+def test_counts_that_would_fill_the_memory_are_refused() -> None:
+    with pytest.raises(InvalidArgument, match=r"counts are too large; use \+"):
+        compile_filter(key=None, grep="((a{100}){100}){100}", where=None)
+    assert patterns.searcher(b"((a+)+)+")(b"a")
+    assert patterns.searcher(rb"(\d{1,3}\.){3}\d{1,3} .{0,999999}\w{32}")(b"1.2.3.4 " + b"a" * 32)
 
 
 @pytest.mark.parametrize(

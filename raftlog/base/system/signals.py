@@ -90,14 +90,3 @@ def stop_cpu_timer() -> None:
         signal.setitimer(signal.ITIMER_PROF, 0)
         # A SIGPROF may still be pending, and its default action would end the process.
         signal.signal(signal.SIGPROF, signal.SIG_IGN)
-
-
-def set_cpu_alarm(handler: Callable[[int, FrameType | None], None], after_s: float) -> None:
-    """Call `handler` once, after the process has computed for this long.
-
-    0 cancels that. This does nothing on Windows or in another thread.
-    """
-    if sys.platform != "win32" and threading.current_thread() is threading.main_thread():
-        if signal.getsignal(signal.SIGVTALRM) is not handler:
-            signal.signal(signal.SIGVTALRM, handler)
-        signal.setitimer(signal.ITIMER_VIRTUAL, after_s)

@@ -17,8 +17,8 @@ MEMORY_BYTES_MAX: Final = 1 << 20  # RE2 refuses an expression for names that ne
 CACHED_MAX: Final = 16 if re2 is None else 256  # The other engine may take several MiB for each.
 
 
-def name_matcher(source: str, *, is_whole: bool = True) -> Callable[[str], bool]:
-    """Return a function that is true for the strings that match, by default as a whole.
+def name_matcher(source: str) -> Callable[[str], bool]:
+    """Return a function that is true for the strings that match as a whole.
 
     Raises ValueError with the reason.
     """
@@ -26,7 +26,7 @@ def name_matcher(source: str, *, is_whole: bool = True) -> Callable[[str], bool]
         # Import it late: it takes 9 MiB, and most nodes never need it.
         from .portable_regex import compile_portable
 
-        return compile_portable(source, is_whole=is_whole)
+        return compile_portable(source)
     options = re2.Options()
     options.max_mem = MEMORY_BYTES_MAX
     options.log_errors = False
@@ -39,23 +39,4 @@ def name_matcher(source: str, *, is_whole: bool = True) -> Callable[[str], bool]
         raise ValueError(
             reason.decode(errors="replace") if isinstance(reason, bytes) else reason
         ) from None
-    find = compiled.fullmatch if is_whole else compiled.search
-    return lambda name: find(name) is not None
-
-
-def bytes_searcher(source: bytes) -> Callable[[bytes], bool]:
-    """Return a function that is true for the bytes that contain a match. Raises ValueError."""
-    if re2 is None:
-        from .portable_regex import compile_portable
-
-        is_in = compile_portable(source.decode("latin-1"), is_whole=False)
-        return lambda data: is_in(data.decode("latin-1"))
-    options = re2.Options()
-    options.encoding = re2.Options.Encoding.LATIN1
-    options.log_errors = False
-    options.never_capture = True
-    try:
-        compiled = re2.compile(source, options)
-    except re2.error as error:
-        raise ValueError(str(error)) from None
-    return lambda data: compiled.search(data) is not None
+    return lambda name: compiled.fullmatch(name) is not None

@@ -1,47 +1,41 @@
 """Regular expressions that people type, in Python's syntax, for searching bytes.
 
-A search takes linear time, or has a time limit where a timer is available.
+Each search has a time limit, on every system and in every thread.
 """
 
 from __future__ import annotations
 
-import re
-import warnings
+import math
 from collections.abc import Callable
-from functools import partial
 from typing import AnyStr, Final
 
-from raftlog.base.system import signals
+import regex
 
-from .linear_regex import bytes_searcher, name_matcher
-
-SEARCH_S_MAX: Final = 0.5  # CPU time for one string and an expression that needs backtracking.
-READ_OTHERWISE: Final = ("{,", "[:")  # RE2 accepts these, with another meaning.
-SPECIAL: Final = re.compile(rb"[.^$*+?{}\[\]\\|()]")
+SEARCH_S_MAX: Final = 0.5  # For one attempt at one string.
+# `regex` compiles `x{100}` to 100 copies of `x`, and its time limit does not cover that.
+COPIES_MAX: Final = 100_000
+LEAST_COUNT: Final = regex.compile(rb"(\)?)\{([0-9]+)(?:,[0-9]*)?\}")
+SPECIAL: Final = regex.compile(rb"[.^$*+?{}\[\]\\|()]")
 
 
 class TooSlow(ValueError):
     """A search has exceeded its time limit."""
 
 
-def searcher(pattern: bytes, *, may_signal: bool = True) -> Callable[[bytes], bool]:
+def searcher(pattern: bytes) -> Callable[[bytes], bool]:
     """Return a function that is true for the bytes that contain a match.
 
     UTF-8 is searched both as bytes and as characters, so that `.` also matches `é`.
 
-    RE2 searches in linear time, but has no backreferences and no lookarounds. Python's `re` handles
-    those, with a timer where the system has one. The timer needs a signal handler, so it is used
-    only if `may_signal`.
-
     Raises ValueError for an invalid pattern. The returned function raises TooSlow.
     """
-    if not SPECIAL.search(pattern):  # A call of RE2 takes longer than this whole search.
+    if not SPECIAL.search(pattern):  # Starting the timer takes longer than this whole search.
         return lambda data: data.find(pattern) >= 0
-    in_bytes = _searcher(pattern, bytes_searcher, may_signal=may_signal)
+    if _copies_in(pattern) > COPIES_MAX:
+        raise ValueError("its repetition counts are too large; use + or * instead")
+    in_bytes = _searcher(pattern)
     try:
-        in_string = _searcher(
-            pattern.decode(), partial(name_matcher, is_whole=False), may_signal=may_signal
-        )
+        in_string = _searcher(pattern.decode())
     except ValueError:
         return in_bytes
     is_ascii = pattern.isascii()
@@ -58,47 +52,31 @@ def searcher(pattern: bytes, *, may_signal: bool = True) -> Callable[[bytes], bo
     return is_in
 
 
-def _searcher(
-    pattern: AnyStr,
-    compile_linear: Callable[[AnyStr], Callable[[AnyStr], bool]],
-    *,
-    may_signal: bool,
-) -> Callable[[AnyStr], bool]:
+def _copies_in(pattern: bytes) -> int:
+    """Estimate how often compiling copies one part, as if all repeated groups were nested."""
+    counts = [(bracket, int(digits) or 1) for bracket, digits in LEAST_COUNT.findall(pattern)]
+    of_groups = math.prod(count for bracket, count in counts if bracket)
+    return of_groups * max((count for bracket, count in counts if not bracket), default=1)
+
+
+def _searcher(pattern: AnyStr) -> Callable[[AnyStr], bool]:
     try:
-        with warnings.catch_warnings():
-            # These warn of syntax that later versions of Python may read differently.
-            warnings.simplefilter("ignore")
-            slow = re.compile(pattern)
-    except (re.error, OverflowError, ValueError) as error:
+        search = regex.compile(pattern).search
+    except regex.error as error:
         raise ValueError(str(error)) from None
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
 
-    source = pattern if isinstance(pattern, str) else pattern.decode("latin-1")
-    line_break = "\n" if isinstance(pattern, str) else b"\n"
-    try:
-        fast = None if any(part in source for part in READ_OTHERWISE) else compile_linear(pattern)
-    except ValueError:
-        fast = None
-    if fast is None:
-        return lambda text: (
-            _search_in_time(slow, text) if may_signal else slow.search(text) is not None
+    def is_in(text: AnyStr) -> bool:
+        # The limit may count elapsed time, so a search that Ctrl-Z has paused gets another attempt.
+        for _ in range(2):
+            try:
+                return search(text, timeout=SEARCH_S_MAX) is not None
+            except TimeoutError:
+                continue
+        raise TooSlow(
+            f"the search takes more than {SEARCH_S_MAX} s; give the repetitions in the expression "
+            "a limit, such as .{0,100} instead of .*"
         )
-    if "$" in source:  # In Python, it also matches before the last line break.
-        return lambda text: fast(text) or (text[-1:] == line_break and fast(text[:-1]))
-    return fast
 
-
-def _search_in_time(pattern: re.Pattern[AnyStr], text: AnyStr) -> bool:
-    signals.set_cpu_alarm(_stop, SEARCH_S_MAX)
-    try:
-        return pattern.search(text) is not None
-    finally:
-        signals.set_cpu_alarm(_stop, 0)
-
-
-def _stop(*_: object) -> None:
-    raise TooSlow(
-        f"the search takes more than {SEARCH_S_MAX} s; without backreferences and lookarounds, "
-        "any expression is fast"
-    )
+    return is_in

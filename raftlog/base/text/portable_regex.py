@@ -53,17 +53,17 @@ ESCAPE: Final = re.compile(
 )
 
 
-def compile_portable(source: str, *, is_whole: bool) -> Callable[[str], bool]:
-    """Return a function that is true for the strings that match the expression.
+def compile_portable(source: str) -> Callable[[str], bool]:
+    """Return a function that is true for the strings that match the expression as a whole.
 
-    With `is_whole`, the whole string must match. Raises ValueError with the reason.
+    Raises ValueError with the reason.
     """
     text = _Translator(source).translate()
     try:
         validator = SchemaValidator(
             {
                 "type": "str",
-                "pattern": rf"\A{text}\z" if is_whole else text,
+                "pattern": rf"\A{text}\z",
                 "regex_engine": "rust-regex",
             }
         )

@@ -80,14 +80,12 @@ class Behavior:
     awaits_shared_topics: bool
     # A member of a consumer group polls after this many records.
     group_batch_max: int
-    # A signal may interrupt a slow regular expression.
-    may_signal: bool
     # The client id by which the members of a group recognise each other. None is the usual one.
     member_client_id: str | None
 
 
-# A program keeps its own signal handlers. Its loop may be slow, so it polls after each record. With
-# larger batches, it would be removed from its group before a batch ends, and would never commit.
+# The loop of a program may be slow, so it polls after each record. With larger batches, it would be
+# removed from its group before a batch ends, and would never commit.
 LIBRARY: Final = Behavior(
     spell=as_keyword,
     follows_from_end=False,
@@ -95,7 +93,6 @@ LIBRARY: Final = Behavior(
     repeats_released=False,
     awaits_shared_topics=False,
     group_batch_max=1,
-    may_signal=False,
     member_client_id=None,
 )
 COMMAND: Final = Behavior(
@@ -105,7 +102,6 @@ COMMAND: Final = Behavior(
     repeats_released=True,
     awaits_shared_topics=True,
     group_batch_max=MESSAGES_PER_POLL_MAX,
-    may_signal=True,
     member_client_id=COMMAND_CLIENT_ID,
 )
 
@@ -385,7 +381,6 @@ def _selection_of(
         where=options.where,
         note=note,
         spell=behavior.spell,
-        may_signal=behavior.may_signal,
         names=names,
     )
     return Selection(

@@ -8,7 +8,6 @@ import pytest
 
 from raftlog.base.text import linear_regex
 from raftlog.base.text.linear_regex import name_matcher
-from raftlog.base.text.patterns import searcher
 from raftlog.base.text.portable_regex import compile_portable
 from tests.seeds import SEED
 
@@ -29,11 +28,11 @@ def test_both_engines_accept_and_match_the_same() -> None:
             expected = name_matcher(source)
         except ValueError:
             with pytest.raises(ValueError):
-                compile_portable(source, is_whole=True)
+                compile_portable(source)
                 pytest.fail(source)
             continue
         try:
-            found = compile_portable(source, is_whole=True)
+            found = compile_portable(source)
         except ValueError as error:
             assert "too large" in str(error), source
             assert "(?i" in source, source
@@ -62,7 +61,7 @@ def test_both_engines_accept_and_match_the_same() -> None:
 )
 def test_an_expression_is_refused_with_the_reason(source: str, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
-        compile_portable(source, is_whole=True)
+        compile_portable(source)
 
 
 @pytest.mark.parametrize(
@@ -76,23 +75,9 @@ def test_an_expression_is_refused_with_the_reason(source: str, reason: str) -> N
     ids=len,
 )
 def test_large_expressions_for_names_are_accepted(source: str) -> None:
-    assert compile_portable(source, is_whole=True)("topic-7")
-
-
-@pytest.mark.parametrize("has_re2", [True, False], ids="has_re2={}".format)
-def test_a_search_finds_characters_beyond_ascii(
-    has_re2: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    if not has_re2:
-        monkeypatch.setattr(linear_regex, "re2", None)
-    for pattern in ("T.e", "T[éè]e", "(?i)tÉe", "Tée", r"(?<=T).e", r"\xc3\xa9", "茶$"):
-        assert [
-            searcher(pattern.encode())(data) for data in ("Tée 茶\n".encode(), b"Te", b"\xffT")
-        ] == [True, False, False], pattern
+    assert compile_portable(source)("topic-7")
 
 
 def test_no_expression_backtracks_without_re2(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(linear_regex, "re2", None)
     assert not name_matcher("(a+)+b")("a" * 249)
-    is_in = searcher(b"(a+)+\xff$", may_signal=False)
-    assert [is_in(b"a" * 1000), is_in(b"\x80a\xff\n")] == [False, True]

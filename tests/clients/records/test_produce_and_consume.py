@@ -116,9 +116,7 @@ def test_filters_and_the_tail_of_several_topics(admin: Admin) -> None:
 
     assert numbers("shop-*", tail=3, where="n<8") == [5, 6, 7]
     assert sorted(numbers(["shop-0", "shop-1"], key=b"k0", where=["n>0", "n!=6"])) == [3, 9]
-    before = signal.getsignal(signal.SIGVTALRM)
     assert numbers("shop-0", grep=r"(?<= )[4-9]", count=2) == [4, 6]
-    assert signal.getsignal(signal.SIGVTALRM) is before
 
 
 def test_a_group_commits_only_the_records_that_the_loop_has_finished(

@@ -25,14 +25,12 @@ def compile_filter(
     where: Sequence[str] | None,
     note: Callable[[str], None] = lambda text: None,
     spell: Spelling = as_option,
-    may_signal: bool = True,
     names: FieldNames | None = None,
 ) -> Callable[[Consumed], bool]:
     """Return a function that is true for the records that meet all conditions.
 
-    `note` gets the first records that are left out because their fields can't be read. With
-    `may_signal`, a signal handler ends a regular expression that takes too long. `names` learns
-    which fields of the conditions the records have.
+    `note` gets the first records that are left out because their fields can't be read. `names`
+    learns which fields of the conditions the records have.
 
     This call raises InvalidArgument, and the returned function raises ClientError.
     """
@@ -41,7 +39,7 @@ def compile_filter(
         wanted = encode_argument(key) if isinstance(key, str) else key
         conditions.append(_in_any_form(lambda record: record.key == wanted))
     if grep is not None:
-        conditions.append(_in_any_form(_matching(grep, spell("grep"), may_signal=may_signal)))
+        conditions.append(_in_any_form(_matching(grep, spell("grep"))))
     if where:
         with as_invalid_argument(spell("where")):
             required = [parse_conditions(text) for text in where]
@@ -68,11 +66,11 @@ def _in_any_form(is_met: Callable[[Consumed], bool]) -> Callable[[Consumed], boo
     )
 
 
-def _matching(grep: str, what: str, *, may_signal: bool) -> Callable[[Consumed], bool]:
+def _matching(grep: str, what: str) -> Callable[[Consumed], bool]:
     from raftlog.base.text.patterns import TooSlow, searcher
 
     try:
-        is_in = searcher(encode_argument(grep), may_signal=may_signal)
+        is_in = searcher(encode_argument(grep))
     except ValueError as error:
         raise InvalidArgument(
             f"{what} {grep[:100]!r} is not a regular expression: {error}"
