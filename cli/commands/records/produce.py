@@ -121,7 +121,8 @@ def produce(
             metavar="NAME",
             help=(
                 "The encoding of the text, such as windows-1252. "
-                f"`{AS_BYTES}` sends lines as they are. Default: UTF-8 or UTF-16, as recognised."
+                f"`{AS_BYTES}` sends lines as they are. "
+                "Default: UTF-8, or UTF-16 with a byte order mark."
             ),
         ),
     ] = None,

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from raftlog.base.extras import needed_for
+from raftlog.base.text.compression import lines_in
 from raftlog.base.text.decoding import NotText
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.arguments import timestamp_of
@@ -21,7 +22,7 @@ from raftlog.clients.client.errors import ClientError, InvalidArgument
 from raftlog.clients.records.librdkafka_producer.ignored_properties import warn_for_reader
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.text.csv_output import CellGuard
-from raftlog.clients.records.text.input import lines_from, opened
+from raftlog.clients.records.text.input import opened
 from raftlog.pipelines.jobs.query.options import Options
 from raftlog.pipelines.jobs.runtime.work import Task
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
@@ -387,7 +388,7 @@ def statements_of(query: str | None, file: Path | None) -> list[str]:
     name = "the input" if file is None else str(file)
     with nullcontext(sys.stdin.buffer) if file is None else opened(file) as source:
         try:
-            text = b"".join(lines_from(source, None, name=name)).decode()
+            text = b"".join(lines_in(source, name)).decode()
         except (NotText, UnicodeDecodeError) as error:
             raise ClientError(f"{name} is not text in UTF-8 or UTF-16: {error}") from None
     statements, rest = split_statements(text)

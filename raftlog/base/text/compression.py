@@ -8,7 +8,7 @@ from typing import Any, BinaryIO, Final
 
 from raftlog.base.system.files import can_seek
 
-from .decoding import NotText, lines_of
+from .decoding import FIX, NotText, lines_of
 from .file_kinds import ARROW, AVRO, BZIP2, GZIP, LZ4, PARQUET, XZ, ZIP, ZSTD, kind_of
 
 READABLE: Final = "gzip, zstd, xz, bzip2, lz4 and zip"
@@ -25,7 +25,7 @@ class _OtherKind(NotText):
 
 
 def lines_in(
-    source: BinaryIO, name: str, *, encoding: str | None = None, advice: str = ""
+    source: BinaryIO, name: str, *, encoding: str | None = None, fix: str = FIX, advice: str = ""
 ) -> Iterator[bytes]:
     """Return the lines of a stream that may be compressed, like `lines_of`.
 
@@ -33,8 +33,8 @@ def lines_in(
     """
     kind = kind_of(source.peek(START_BYTES)) if isinstance(source, io.BufferedReader) else None
     if kind is None:
-        return lines_of(source, encoding=encoding)
-    return _with_advice(_decompressed(source, name, kind, encoding), advice)
+        return lines_of(source, encoding=encoding, fix=fix)
+    return _with_advice(_decompressed(source, name, kind, encoding, fix), advice)
 
 
 def _with_advice(lines: Iterator[bytes], advice: str) -> Iterator[bytes]:
@@ -44,7 +44,9 @@ def _with_advice(lines: Iterator[bytes], advice: str) -> Iterator[bytes]:
         raise NotText(f"{error}; {advice}" if advice else str(error)) from None
 
 
-def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) -> Iterator[bytes]:
+def _decompressed(
+    source: BinaryIO, name: str, kind: str, encoding: str | None, fix: str
+) -> Iterator[bytes]:
     if kind in (PARQUET, AVRO, ARROW):
         raise _OtherKind(
             f"{name} is {kind}, not text; `raftlog produce --file` reads it from a file, "
@@ -67,7 +69,7 @@ def _decompressed(source: BinaryIO, name: str, kind: str, encoding: str | None) 
                 raise _OtherKind(
                     f"{name} is {kind}, and its content is {inner}, not text: unpack it first"
                 )
-            yield from lines_of(text, encoding=encoding)
+            yield from lines_of(text, encoding=encoding, fix=fix)
     except (
         EOFError,
         OSError,

@@ -1,6 +1,6 @@
-"""Decodes bytes to text: UTF-8 and UTF-16, with and without a byte order mark.
+"""Decodes bytes to text: UTF-8, or UTF-16 with a byte order mark.
 
-Other bytes are refused, with the line and the reason.
+No encoding is guessed. Other bytes are refused, with the line and the reason.
 
 `read_text` and `decode` return a whole file. `lines_of` reads a stream of any length, line by line
 as they come.
@@ -9,18 +9,24 @@ as they come.
 from __future__ import annotations
 
 import codecs
+import re
 from collections.abc import Iterator
 from io import BufferedReader
 from itertools import chain
 from os import PathLike
-from typing import BinaryIO, Final, NamedTuple
+from typing import BinaryIO, Final
 
 from .file_kinds import kind_of
 
 FIX: Final = "save the file as UTF-8"
 CHUNK_BYTES: Final = 64 * 1024
-# UTF-16 without a byte order mark and without line ends is recognised from this length.
-UNITS_MIN: Final = 8
+# A first line in UTF-32, or in UTF-16 without a byte order mark. A single zero byte is not enough
+# for a refusal, because the lines of a stream may be binary records.
+WIDE_LINE: Final = re.compile(
+    rb"\xff\xfe\0\0|\0\0\xfe\xff"  # The marks of UTF-32.
+    rb"|\0?(?:[\t\r -~]\0)+\n"  # Only characters of two bytes.
+    rb"|(?!\xff\xfe|\xfe\xff).*?(?:[\t\r -~]\0){3}"  # No mark, and three such characters in a row.
+)
 
 
 class NotText(ValueError):
@@ -30,56 +36,35 @@ class NotText(ValueError):
     """
 
 
-class Encoding(NamedTuple):
-    """An encoding that was recognised, and the length of the byte order mark."""
-
-    name: str
-    mark_bytes: int
-
-
-UTF_8: Final = Encoding("utf-8", 0)
-# UTF-32 comes first, because its byte order mark begins with that of UTF-16.
-MARKS: Final = {
-    codecs.BOM_UTF32_LE: "utf-32-le",
-    codecs.BOM_UTF32_BE: "utf-32-be",
-    codecs.BOM_UTF8: "utf-8",
-    codecs.BOM_UTF16_LE: "utf-16-le",
-    codecs.BOM_UTF16_BE: "utf-16-be",
-}
-
-
-def read_text(path: str | PathLike[str], *, fallback: str | None = None, fix: str = FIX) -> str:
+def read_text(path: str | PathLike[str], *, fix: str = FIX) -> str:
     """Return the text of a file like `decode`. Raises OSError, NotText."""
     with open(path, "rb") as file:
-        return decode(file.read(), str(path), fallback=fallback, fix=fix)
+        return decode(file.read(), str(path), fix=fix)
 
 
-def decode(data: bytes, name: str, *, fallback: str | None = None, fix: str = FIX) -> str:
+def decode(data: bytes, name: str, *, fix: str = FIX) -> str:
     r"""Return the text, without a byte order mark. All line ends become \n.
 
-    What is neither UTF-8 nor UTF-16 is decoded with `fallback` if there is one, such as "latin-1".
     Raises NotText, which begins with `name` and the line, and ends with `fix`.
     """
+    import webencodings  # Most commands read no text.
+
     kind = kind_of(data)
     if kind is not None:
         raise NotText(f"{name} is {kind}, not text")
-    encoding = encoding_of(data)
     try:
-        text = data[encoding.mark_bytes :].decode(encoding.name)
+        text, _ = webencodings.decode(data, "utf-8", errors="strict")
     except UnicodeDecodeError as error:
-        if fallback is None or encoding != UTF_8:
-            before = error.object[: error.start].decode(encoding.name, errors="replace")
-            line = _with_newlines(before).count("\n") + 1
-            raise NotText(f"{name}, line {line}: {reason_of(error)}; {fix}") from None
-        text = data.decode(fallback)
-    text = _with_newlines(text)
+        before = error.object[: error.start].decode(error.encoding, errors="replace")
+        line = _with_newlines(before).count("\n") + 1
+        raise NotText(f"{name}, line {line}: {reason_of(error)}; {fix}") from None
     if "\0" in text:
-        line = text.count("\n", 0, text.index("\0")) + 1
+        line = _with_newlines(text[: text.index("\0")]).count("\n") + 1
         raise NotText(
             f"{name}, line {line}: it has a zero byte, so it is not text, "
             f"or it is in another encoding; {fix}"
         )
-    return text
+    return _with_newlines(text)
 
 
 def encode_argument(text: str) -> bytes:
@@ -90,38 +75,12 @@ def encode_argument(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
-def encoding_of(start: bytes) -> Encoding:
-    """Return the encoding of a text that begins like this.
+def encoding_of(start: bytes) -> str:
+    """Return the encoding that the byte order mark names, or "utf-8" if there is none."""
+    import webencodings
 
-    Without a byte order mark, `start` must have the first line and one more byte.
-    """
-    for mark, name in MARKS.items():
-        if start.startswith(mark):
-            return Encoding(name, len(mark))
-    end = start.find(b"\n") + 1
-    for name, length in (("utf-16-le", end + 1), ("utf-16-be", end)):
-        units = start[:length] if end else start
-        if b"\0" in units and _is_certainly(units, name, is_line=end > 0):
-            return Encoding(name, 0)
-    return UTF_8
-
-
-def _is_certainly(units: bytes, name: str, *, is_line: bool) -> bool:
-    """True if bytes without a byte order mark are text in this variant of UTF-16.
-
-    Most characters must be Latin letters, digits or signs. A line must end with a line feed.
-    """
-    try:
-        text = units.decode(name)
-    except UnicodeDecodeError:
-        return False
-    content = text.removesuffix("\n")
-    if is_line and content == text:
-        return False
-    if not is_line and len(text) < UNITS_MIN:
-        return False
-    narrow = sum(character < "\u0100" for character in content)
-    return narrow * 2 > len(content) and content.replace("\t", "").replace("\r", "").isprintable()
+    _, encoding = webencodings.decode(start[: len(codecs.BOM_UTF8)], "utf-8")
+    return str(encoding.name)
 
 
 def reason_of(error: UnicodeDecodeError) -> str:
@@ -136,33 +95,28 @@ def _with_newlines(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n") if "\r" in text else text
 
 
-def lines_of(source: BinaryIO, *, encoding: str | None = None) -> Iterator[bytes]:
+def lines_of(source: BinaryIO, *, encoding: str | None = None, fix: str = FIX) -> Iterator[bytes]:
     r"""Return the lines of a stream in UTF-8, with their line ends, as they arrive.
 
-    The call waits for the first line. The iterator raises NotText.
+    The call waits for the first line. The iterator raises NotText, which may end with `fix`.
 
-    `encoding` is the one that the user gave; with None, it is detected. UTF-16 is converted, and a
-    byte order mark is left out. Bytes that are neither UTF-8 nor UTF-16 are passed on unchanged:
-    use `decode_line` where text is needed. If \r is the only line end, as on old Macs, it becomes
-    \n.
+    `encoding` is the one that the user gave. A byte order mark is left out. Without an encoding or
+    a mark, the bytes are passed on unchanged: use `decode_line` where text is needed. If \r is the
+    only line end, as on old Macs, it becomes \n.
     """
     start = source.readline()
-    # In UTF-16, another byte may belong to the line end.
-    if start.endswith(b"\n") and start[1::2].count(0) * 4 > len(start):
-        start += source.read(1)
-    found = encoding_of(start)
-    if encoding is not None and codecs.lookup(encoding).name != found.name:
-        found = Encoding(encoding, 0)
-    start = start[found.mark_bytes :]
-    if codecs.lookup(found.name).name != "utf-8":
-        return _converted(start, source, found.name)
-    line, end, rest = start.partition(b"\n")
-    if not end:
-        return _lines_of_mac(line)
-    if rest and rest != b"\n":
-        rest += source.readline()
+    if encoding is None and WIDE_LINE.match(start[:CHUNK_BYTES]):
+        return _refused(f"it seems to be UTF-32, or UTF-16 without a byte order mark; {fix}")
+    encoding = encoding or encoding_of(start)
+    codec = codecs.lookup(encoding).name
+    if codec.startswith("utf"):
+        start = start.removeprefix("\ufeff".encode(codec))
+    if codec != "utf-8":
+        return _converted(start, source, encoding)
+    if not start.endswith(b"\n"):
+        return _lines_of_mac(start)
     # Chain the source itself, so that the other lines pass through no Python code.
-    return chain([line + end, rest] if rest else [line + end], source)
+    return chain([start], source)
 
 
 def decode_line(line: bytes, place: str, *, fix: str = FIX) -> str:
@@ -171,6 +125,12 @@ def decode_line(line: bytes, place: str, *, fix: str = FIX) -> str:
         return line.decode()
     except UnicodeDecodeError as error:
         raise NotText(f"{place}: {reason_of(error)}; {fix}") from None
+
+
+def _refused(reason: str) -> Iterator[bytes]:
+    """Return an iterator that raises NotText instead of giving a first line."""
+    yield from ()
+    raise NotText(f"line 1: {reason}")
 
 
 def _lines_of_mac(text: bytes) -> Iterator[bytes]:
@@ -190,7 +150,15 @@ def _converted(start: bytes, source: BinaryIO, encoding: str) -> Iterator[bytes]
     while True:
         try:
             text = decoder.decode(chunk, final=not chunk)
-        except UnicodeDecodeError as error:
+        except UnicodeError as error:
+            # Before Python 3.13, some codecs raise no UnicodeDecodeError.
+            if "BOM" in str(error):
+                codec = codecs.lookup(encoding).name
+                raise NotText(
+                    f"line 1: it has no byte order mark; give the encoding {codec}-le or {codec}-be"
+                ) from None
+            if not isinstance(error, UnicodeDecodeError):
+                raise NotText(f"line {number}: {error}") from None
             number += error.object[: error.start].decode(encoding, errors="replace").count("\n")
             reason = reason_of(error)
             if error.encoding == "charmap":  # Python's name for most encodings of single bytes.

@@ -1,10 +1,12 @@
 r"""Java's .properties files, and the simpler .conf files of librdkafka's programs.
 
-A file is UTF-8 or UTF-16. Java reads Latin-1, so a line that is not UTF-8 is taken for Latin-1.
+A file is UTF-8, or UTF-16 with a byte order mark. Java reads Latin-1, so a line that is not UTF-8
+is taken for Latin-1.
 """
 
 from __future__ import annotations
 
+import codecs
 import json
 import re
 from collections.abc import Iterator, Mapping
@@ -35,9 +37,9 @@ def read_text(path: str | PathLike[str]) -> str:
     """Return the text of a property file. Raises OSError, NotText."""
     with open(path, "rb") as file:
         data = file.read()
-    encoding = encoding_of(data)
-    if encoding.name == "utf-8":
-        data = b"".join(map(_in_utf_8, data[encoding.mark_bytes :].splitlines(keepends=True)))
+    if encoding_of(data) == "utf-8":
+        lines = data.removeprefix(codecs.BOM_UTF8).splitlines(keepends=True)
+        data = b"".join(map(_in_utf_8, lines))
     return decode(data, str(path))
 
 

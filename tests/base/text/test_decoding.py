@@ -1,37 +1,64 @@
 """Text in the encodings in which people, Windows and spreadsheets save it."""
 
+import gzip
 import io
 import os
 
 import pytest
 
 from raftlog.base.text.decoding import NotText, decode, decode_line, lines_of, read_text
+from raftlog.clients.records.text.input import lines_from
 
 TEXT = "id;name\n1;Käse\n2;茶\n"
-ENCODINGS = ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
+# Each is an encoding, and the mark that the text begins with.
+MARKED = [("utf-8", ""), *((name, "\ufeff") for name in ("utf-8", "utf-16-le", "utf-16-be"))]
+WIDE = [
+    *((name, "") for name in ("utf-16-le", "utf-16-be")),
+    *((name, "\ufeff") for name in ("utf-32-le", "utf-32-be")),
+]
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ENCODINGS)
-def test_a_whole_file_is_decoded(encoding, end):
-    assert decode(TEXT.replace("\n", end).encode(encoding), "a.csv") == TEXT
+@pytest.mark.parametrize(("encoding", "mark"), MARKED)
+def test_a_whole_file_is_decoded(encoding, mark, end):
+    assert decode((mark + TEXT).replace("\n", end).encode(encoding), "a.csv") == TEXT
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ENCODINGS)
-def test_the_lines_of_a_stream_become_utf_8(encoding, end):
-    data = TEXT.replace("\n", end).encode(encoding)
+@pytest.mark.parametrize(("encoding", "mark"), MARKED)
+def test_the_lines_of_a_stream_become_utf_8(encoding, mark, end):
+    data = (mark + TEXT).replace("\n", end).encode(encoding)
     for stream in (io.BytesIO(data), io.BufferedReader(io.BytesIO(data), 16)):
         assert [
             line.replace(b"\r\n", b"\n") for line in lines_of(stream)
         ] == TEXT.encode().splitlines(keepends=True)
 
 
-@pytest.mark.parametrize("encoding", ENCODINGS)
-def test_the_users_encoding_may_have_a_mark(encoding):
-    given = "utf-8" if encoding == "utf-8-sig" else encoding
-    assert b"".join(lines_of(io.BytesIO(TEXT.encode(encoding)), encoding=given)) == TEXT.encode()
+@pytest.mark.parametrize(("encoding", "mark"), [*MARKED, *WIDE, ("utf-16", ""), ("utf-32", "")])
+def test_the_users_encoding_may_have_a_mark(encoding, mark):
+    data = (mark + TEXT).encode(encoding)
+    assert b"".join(lines_of(io.BytesIO(data), encoding=encoding)) == TEXT.encode()
     assert list(lines_of(io.BytesIO(b"K\xe4se\n"), encoding="latin-1")) == ["Käse\n".encode()]
+
+
+@pytest.mark.parametrize("text", [TEXT, "1\n2\n", "茶,tea"], ids=ascii)
+@pytest.mark.parametrize(("encoding", "mark"), WIDE)
+def test_an_encoding_is_not_guessed(encoding, mark, text):
+    data = (mark + text).encode(encoding)
+    with pytest.raises(NotText, match=r"^a\.csv, line \d: .*; save the file as UTF-8$"):
+        decode(data, "a.csv")
+    for content in (data, gzip.compress(data)):
+        lines = lines_from(io.BufferedReader(io.BytesIO(content)), None, name="a.csv")
+        with pytest.raises(NotText, match=r"^line 1: .* --encoding, such as utf-16-le"):
+            next(lines)
+        lines = lines_from(io.BufferedReader(io.BytesIO(content)), encoding, name="a.csv")
+        assert b"".join(lines) == text.encode()
+    assert b"".join(lines_from(io.BytesIO(data), "bytes")) == data
+
+
+def test_utf_16_without_a_mark_needs_its_byte_order():
+    with pytest.raises(NotText, match=r"no byte order mark; give the encoding utf-16-le or"):
+        list(lines_of(io.BytesIO(TEXT.encode("utf-16-le")), encoding="UTF16"))
 
 
 def test_other_bytes_are_refused_with_the_line_and_the_fix(tmp_path):
@@ -41,7 +68,6 @@ def test_other_bytes_are_refused_with_the_line_and_the_fix(tmp_path):
         NotText, match=r"a\.csv, line 4: the byte 0xe4 is not UTF-8; save the file as UTF-8$"
     ):
         read_text(path)
-    assert read_text(path, fallback="latin-1") == "id\n1\n2\nKäse\n"
     with pytest.raises(NotText, match=r"^line 3: the byte 0xe4 is not UTF-8; use --encoding$"):
         decode_line("Käse".encode("latin-1"), "line 3", fix="use --encoding")
 
@@ -51,9 +77,9 @@ def test_other_bytes_are_refused_with_the_line_and_the_fix(tmp_path):
     [b"a\nb\0c", "a\nb".encode("utf-16") + b"\0", b"\x1f\x8b\x08\0\0", b"PK\x03\x04abc"],
     ids=["nul-byte", "odd-utf16", "gzip", "zip"],
 )
-def test_files_that_are_not_text_are_refused_even_with_a_fallback(data):
+def test_files_that_are_not_text_are_refused(data):
     with pytest.raises(NotText, match=r"^file"):
-        decode(data, "file", fallback="latin-1")
+        decode(data, "file")
 
 
 BYTES = [
@@ -66,8 +92,6 @@ BYTES = [
     b"ab\n\0\0",
     b"\0\x01\0\x02\n",
     b"1\0",
-    b"a\0\n",
-    b"a\0\nb\0\n",
     b"\xff\x00\n\x80",
     b"a\rb\n\rc",
 ]

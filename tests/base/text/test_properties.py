@@ -77,7 +77,7 @@ def test_a_wrong_escape_is_refused_with_its_line() -> None:
         parse_properties("a=\\ud800")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "latin-1"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
 def test_encodings(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "client.properties"
     path.write_bytes("bootstrap.servers=h:1\r\n# Büro\r\nclient.id=Käse\r\n".encode(encoding))

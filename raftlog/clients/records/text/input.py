@@ -259,6 +259,10 @@ def lines_from(
             f"{spell('encoding')} {encoding!r} is not known; use utf-8, utf-16, latin-1, "
             f"windows-1252, {AS_BYTES} or another name"
         ) from None
+    fix = (
+        f"save the file as UTF-8, or give its encoding with {spell('encoding')}, "
+        f"such as utf-16-le; {spell('encoding')} {AS_BYTES} sends each line as it is"
+    )
     return lines_in(
-        source, name or source.name, encoding=encoding, advice=hints.for_binary_file(spell)
+        source, name or source.name, encoding=encoding, fix=fix, advice=hints.for_binary_file(spell)
     )

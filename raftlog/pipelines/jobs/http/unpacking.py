@@ -10,8 +10,6 @@ import zlib
 from collections.abc import Callable, Iterator
 from typing import Final, TypeAlias
 
-from raftlog.base.text.decoding import MARKS
-
 from .options import BODY_BYTES_MAX
 from .refusals import Refusal, bad_body, too_large
 from .request import STEP_BYTES, Request, Steps
@@ -28,7 +26,8 @@ OTHER_CHARSETS: Final = re.compile(
     r"utf-(16|32)([lb]e)?|iso-?8859-([1-9]|1[013-6])|latin-?1|(windows-|cp)125[0-8]"
     r"|koi8-[ru]|shift[_-]jis|euc-(jp|kr)|gb(k|2312|18030)|big5"
 )
-BYTE_ORDER_MARKS: Final = tuple(MARKS)
+# The mark of UTF-32-LE begins with that of UTF-16-LE.
+BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)
 WIDE_JSON: Final = re.compile(rb"\0{0,3}[\[{\s]\0")  # UTF-16 or UTF-32 without a byte order mark.
 
 

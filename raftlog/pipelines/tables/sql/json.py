@@ -11,13 +11,13 @@ from typing import Any, Final
 import duckdb
 import pyarrow as pa
 
-from raftlog.base.text.compression import START_BYTES
-from raftlog.base.text.decoding import UTF_8, NotText, encoding_of
+from raftlog.base.text.compression import START_BYTES, lines_in
+from raftlog.base.text.decoding import NotText
 from raftlog.base.text.display import counted
 from raftlog.base.text.file_kinds import kind_of
 from raftlog.clients.client.errors import InvalidArgument, file_error
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
-from raftlog.clients.records.text.input import lines_from, opened
+from raftlog.clients.records.text.input import opened
 from raftlog.clients.records.text.input_formats import JSON_NAME
 
 from ..query_uses import ColumnUses, TableUses
@@ -90,11 +90,13 @@ def _in_utf_8(file: FileReference, copy: Path) -> Path:
     try:
         with opened(file.path) as source:
             start = source.read(START_BYTES)
-            if file.has_partition_columns or (encoding_of(start) == UTF_8 and not kind_of(start)):
+            # JSON begins with an ASCII character, and a byte order mark does not.
+            is_plain = start[:1].isascii() and b"\0" not in start and not kind_of(start)
+            if file.has_partition_columns or is_plain:
                 return file.path
             source.seek(0)
             with copy.open("wb") as output:
-                output.writelines(lines_from(source, None))
+                output.writelines(lines_in(source, source.name))
     except NotText as problem:
         raise InvalidArgument(f"{file.name}: {problem}") from None
     except OSError as error:
