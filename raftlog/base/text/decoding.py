@@ -24,8 +24,8 @@ CHUNK_BYTES: Final = 64 * 1024
 # for a refusal, because the lines of a stream may be binary records.
 WIDE_LINE: Final = re.compile(
     rb"\xff\xfe\0\0|\0\0\xfe\xff"  # The marks of UTF-32.
-    rb"|\0?(?:[\t\r -~]\0)+\n"  # Only characters of two bytes.
-    rb"|(?!\xff\xfe|\xfe\xff).*?(?:[\t\r -~]\0){3}"  # No mark, and three such characters in a row.
+    rb"|\0?(?:[\t\r -~\xa0-\xfe]\0)+\n"  # Only Latin characters of two bytes.
+    rb"|(?!\xff\xfe|\xfe\xff).*?(?:[\t\r -~\xa0-\xfe]\0){3}"  # No mark, and three in a row.
 )
 
 

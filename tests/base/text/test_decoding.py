@@ -41,7 +41,7 @@ def test_the_users_encoding_may_have_a_mark(encoding, mark):
     assert list(lines_of(io.BytesIO(b"K\xe4se\n"), encoding="latin-1")) == ["Käse\n".encode()]
 
 
-@pytest.mark.parametrize("text", [TEXT, "1\n2\n", "茶,tea"], ids=ascii)
+@pytest.mark.parametrize("text", [TEXT, "1\n2\n", "Käse\n", "茶,tea"], ids=ascii)
 @pytest.mark.parametrize(("encoding", "mark"), WIDE)
 def test_an_encoding_is_not_guessed(encoding, mark, text):
     data = (mark + text).encode(encoding)
