@@ -9,7 +9,7 @@ import pytest
 
 from raftlog.base.errors import ErrorCode
 from raftlog.base.protocol.batches import HEADER_BYTES, iterate_headers
-from raftlog.node.broker.replication.leader import fetch_service
+from raftlog.node.broker.replication.leader import cached_reads
 from raftlog.node.storage.damage import batch_checks
 from tests.simulation.cluster.archive.scenes import BATCH_BYTES, TOPIC, Scene, on_stage
 from tests.simulation.test_readers_after_damage import LOCAL, forget_damage_errors
@@ -49,7 +49,7 @@ async def fetch_after_repair(scene: Scene, offset: int, *, size_bytes: int = 1 <
 
 @pytest.mark.parametrize(
     "count_max",
-    [2, fetch_service.CHECKED_AT_ONCE_MAX],
+    [2, cached_reads.CHECKED_AT_ONCE_MAX],
     ids=["two checked at once", "default limit"],
 )
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ async def fetch_after_repair(scene: Scene, offset: int, *, size_bytes: int = 1 <
 async def test_a_fetch_has_only_intact_batches(scene: Scene, place: int, count_max: int) -> None:
     await scene.create(1, 2, **LOCAL)
     await scene.write(5)
-    with mock.patch.object(fetch_service, "CHECKED_AT_ONCE_MAX", count_max):
+    with mock.patch.object(cached_reads, "CHECKED_AT_ONCE_MAX", count_max):
         intact = await fetch_after_repair(scene, 0)
         flip(scene, 3, place)
         assert intact.startswith(await fetch_after_repair(scene, 0))

@@ -27,7 +27,9 @@ from raftlog.node.broker.archive.archived_logs import ArchivedLogs
 from raftlog.node.broker.archive.cache import LOADS_MAX
 from raftlog.node.broker.archive.segment_objects import READING, SegmentObjects
 from raftlog.node.broker.replication.leader import archive_fetches
-from raftlog.node.broker.replication.leader.fetch_service import Fetch, FetchService
+from raftlog.node.broker.replication.leader.cold_reads import ColdReads
+from raftlog.node.broker.replication.leader.fetch_service import FetchService
+from raftlog.node.broker.replication.leader.open_fetch import Fetch
 from raftlog.node.broker.replication.partitions.read_types import (
     Fetched,
     FetchLimits,
@@ -290,7 +292,7 @@ async def test_a_slow_consumer_with_local_records_gets_archived_ones_among_many_
             each.cancel()
     for call in consumer.connection.on_close.call_args_list:
         call.args[0]()
-    assert not service(scene)._archive_fetches._consumers
+    assert not service(scene)._cold_reads._archive_fetches._consumers
 
 
 @pytest.mark.parametrize(
@@ -438,7 +440,7 @@ async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up
 ) -> None:
     async def read(number: int) -> None:
         while not (await fetch(scene, {number % 4: 0}, size_bytes=MIB + number))[0].records:
-            assert service(scene)._archive_fetches._held_bytes <= 8 * MIB
+            assert service(scene)._cold_reads._archive_fetches._held_bytes <= 8 * MIB
         served.append(number)
 
     await tiered(scene, 4)
@@ -454,8 +456,8 @@ async def test_many_readers_are_served_in_order_and_those_that_have_left_hold_up
         await asyncio.gather(*map(read, range(100)))
     assert all(abs(place - number) < 16 for place, number in enumerate(served))
     await asyncio.sleep(archive_fetches.KEEP_MS / 1000 + 1)
-    assert not service(scene)._archive_fetches._reads
-    assert not service(scene)._archive_fetches._held_bytes
+    assert not service(scene)._cold_reads._archive_fetches._reads
+    assert not service(scene)._cold_reads._archive_fetches._held_bytes
 
 
 @pytest.mark.parametrize(
@@ -502,7 +504,7 @@ async def test_an_unexpected_error_of_a_read_is_answered_shown_and_logged_once(
 @on_stage()
 async def test_a_fetch_is_answered_after_any_other_unexpected_error(scene: Scene) -> None:
     await tiered(scene, 1)
-    with mock.patch.object(FetchService, "_read_archived", side_effect=MemoryError):
+    with mock.patch.object(ColdReads, "_read_archived", side_effect=MemoryError):
         assert (await asyncio.wait_for(fetch(scene, {0: 0}), 5))[
             0
         ].error_code == ErrorCode.unknown_server_error

@@ -13,7 +13,7 @@ import pytest
 from raftlog import Admin, Record
 from raftlog.base.protocol.batches import decode_records
 from raftlog.base.protocol.messages import ApiKey, decode_response, encode_request
-from raftlog.node.broker.replication.leader.fetch_service import FetchService
+from raftlog.node.broker.replication.leader.cold_reads import ColdReads
 from raftlog.node.broker.replication.partitions.partition import Partition
 from raftlog.node.network.connection import ServerConnection
 from raftlog.testing import Cluster
@@ -29,7 +29,7 @@ def test_a_fetch_gets_records_that_are_not_cached(
         admin.produce("t", [Record(value=b"cold")])
     ended = threading.Event()
     eof_received = ServerConnection.eof_received
-    read_cold = FetchService._read_cold
+    read_cold = ColdReads.serve
 
     def note_end(connection: ServerConnection) -> bool | None:
         if connection.requests_in_flight and connection.listener_name != "CONTROLLER":
@@ -42,7 +42,7 @@ def test_a_fetch_gets_records_that_are_not_cached(
 
     monkeypatch.setattr(Partition, "read", lambda *_, **__: None)
     monkeypatch.setattr(ServerConnection, "eof_received", note_end)
-    monkeypatch.setattr(FetchService, "_read_cold", read_after_the_end)
+    monkeypatch.setattr(ColdReads, "serve", read_after_the_end)
     topics = [
         {
             "topic": "t",

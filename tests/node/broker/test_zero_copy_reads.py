@@ -42,7 +42,7 @@ from raftlog.base.errors import FilesHeld
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.messages import decode_response, encode_request
 from raftlog.base.system import page_cache
-from raftlog.node.broker.replication.leader import fetch_service
+from raftlog.node.broker.replication.leader import cached_reads, cold_reads
 from raftlog.node.broker.replication.partitions.read_types import Isolation
 from raftlog.node.core.metadata import records as r
 from raftlog.node.server.answers import awaited
@@ -169,8 +169,9 @@ async def filled(path: Path) -> AsyncIterator[Broker]:
 def test_read_committed_gets_a_range_only_if_its_batches_are_intact(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, turn_bytes: int
 ) -> None:
-    monkeypatch.setattr(fetch_service, "TURN_BYTES_MAX", turn_bytes)
-    monkeypatch.setattr(fetch_service, "CHECKED_PART_BYTES", 20_000)
+    for module in (cached_reads, cold_reads):
+        monkeypatch.setattr(module, "TURN_BYTES_MAX", turn_bytes)
+        monkeypatch.setattr(module, "CHECKED_PART_BYTES", 20_000)
     limits = replace(ZERO_COPY, isolation=Isolation.READ_COMMITTED)
 
     async def main() -> None:

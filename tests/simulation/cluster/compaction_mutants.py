@@ -9,7 +9,7 @@ from unittest import mock
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.record_keys import REMOVED
 from raftlog.node.broker.replication.compaction_limits import CompactionLimits
-from raftlog.node.broker.replication.leader import fetch_service
+from raftlog.node.broker.replication.leader import cached_reads, cold_reads, read_rules
 from raftlog.node.core.log.key_map import KeyMap
 from raftlog.node.core.log.producers import ProducerStates
 from raftlog.node.storage.log.loading import Loader
@@ -72,11 +72,12 @@ def swap_thrown_away() -> Any:
 @mutant("consumers get batches without records, and nothing else")
 def consumers_get_no_records() -> Any:
     stack = contextlib.ExitStack()
-    for module in (fetch_service, consumer_reads):
+    for module in (cached_reads, read_rules, consumer_reads):
         stack.enter_context(mock.patch.object(module, "has_record", lambda batches, offset: True))
-    stack.enter_context(
-        mock.patch.object(fetch_service, "_may_have_empty_batches", lambda partition, offset: False)
-    )
+    for module in (cached_reads, cold_reads, read_rules):
+        stack.enter_context(
+            mock.patch.object(module, "may_have_empty_batches", lambda partition, offset: False)
+        )
     return stack
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from raftlog.base.ids import Offset
 from raftlog.node.broker.replication.follower.followed_partition import FollowedPartition
-from raftlog.node.broker.replication.leader.fetch_service import FetchService
+from raftlog.node.broker.replication.leader.cached_reads import CachedReads
 from raftlog.node.broker.replication.partitions.partition import Partition
 from raftlog.node.broker.replication.partitions.read_types import FetchLimits
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
@@ -97,7 +97,7 @@ def deletion_of_one_more() -> Any:
 @mutant("consumers can read deleted records until their segment is removed")
 def deleted_records_served() -> Any:
     def wrong(
-        right: Any, self: FetchService, partition: Partition, limits: FetchLimits, *args: Any
+        right: Any, self: CachedReads, partition: Partition, limits: FetchLimits, *args: Any
     ) -> Any:
         log = partition.log
         starts = (log.log_start_offset, log.local_start_offset)
@@ -108,7 +108,7 @@ def deleted_records_served() -> Any:
         finally:
             log.log_start_offset, log.local_start_offset = starts
 
-    return around(FetchService, "_read", wrong)
+    return around(CachedReads, "_read", wrong)
 
 
 @mutant("OffsetDelete writes no tombstone")

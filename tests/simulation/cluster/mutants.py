@@ -223,7 +223,7 @@ def in_sync_fetch_counts_sent_records() -> Any:
             if partition is not None and partition.is_in_step(watch.replica_id, target):
                 at_end = target._replace(fetch_offset=partition.log.log_end_offset)
                 with contextlib.suppress(ApiError):
-                    self._service.note_progress(
+                    self._progress.note_fetch(
                         partition, partition.leading, self._limits, at_end, watch.fetched_ms
                     )
 

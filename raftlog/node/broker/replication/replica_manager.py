@@ -63,8 +63,9 @@ from raftlog.node.broker.replication.follower.followed_leaders import FollowedLe
 from raftlog.node.broker.replication.leader.alter_partition import IsrChanges
 from raftlog.node.broker.replication.leader.disk_syncs import DiskSyncs
 from raftlog.node.broker.replication.leader.fetch_requests import FetchRequests
-from raftlog.node.broker.replication.leader.fetch_service import Fetch, FetchService
+from raftlog.node.broker.replication.leader.fetch_service import FetchService
 from raftlog.node.broker.replication.leader.in_sync_fetches import Follower, InSyncFetches
+from raftlog.node.broker.replication.leader.open_fetch import Fetch
 from raftlog.node.broker.replication.log_reports import LogReports
 from raftlog.node.broker.replication.partitions.archive_interface import (
     ArchiveInterface,
@@ -271,7 +272,7 @@ class ReplicaManager:
         While it returns True, an offset beyond the log end is not out of range, because a new
         leader may have it.
         """
-        self._fetch_service.is_cut_off = is_cut_off
+        self._fetch_service.results.is_cut_off = is_cut_off
 
     @property
     def partitions(self) -> HostedPartitions:
@@ -293,7 +294,7 @@ class ReplicaManager:
     @property
     def is_cut_off(self) -> bool:
         """True if this broker is cut off from the controllers, so its leadership may be stale."""
-        return self._fetch_service.is_cut_off()
+        return self._fetch_service.results.is_cut_off()
 
     @property
     def is_isolated(self) -> bool:

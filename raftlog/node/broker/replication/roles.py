@@ -337,7 +337,7 @@ class ReplicaRoles:
             leading = partition.leading
             if leading is not None and len(leading.isr) < len(leading.replicas):
                 self._on_isr_settled(partition)
-                self._fetch_service.expand_isr(partition)
+                self._fetch_service.progress.expand_isr(partition)
             partition.low_watermark_moved(self._hosted.image.brokers)
 
     def _apply_topic(

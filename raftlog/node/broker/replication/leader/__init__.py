@@ -2,13 +2,19 @@
 
 Start with fetch_service.py. It also serves consumers that fetch from a follower.
 
-fetch_requests.py    fetch sessions: which partitions to read, and which results to send
-fetch_service.py     checks and reads each partition of a fetch, or lets the fetch wait
-read_turns.py        limits what all fetches read in one turn of the event loop
-in_sync_fetches.py   the fast path for the fetches of a follower that is in sync
-archive_fetches.py   the part of a fetch that reads from the archive
-alter_partition.py   asks the controller to change ISRs
-joiners.py           stops waiting for a follower that was about to join the ISR
-disk_syncs.py        the fsyncs that acknowledgements wait for
-successor.py         asks the controller to let another replica lead
+fetch_requests.py      fetch sessions: which partitions to read, and which results to send
+fetch_service.py       chooses the path of a fetch, and lets it wait for data
+open_fetch.py          the state of one fetch
+cached_reads.py        checks each partition of a fetch, and reads it from the page cache
+cold_reads.py          the reads that must wait: for the disk, for memory or for the archive
+read_rules.py          which reads are checked, and which use zero-copy
+read_results.py        builds the result of one partition, and applies the throttle
+follower_progress.py   a follower's fetch moves the high watermark, and expands the ISR
+read_turns.py          limits what all fetches read in one turn of the event loop
+in_sync_fetches.py     the fast path for the fetches of a follower that is in sync
+archive_fetches.py     the part of a fetch that reads from the archive
+alter_partition.py     asks the controller to change ISRs
+joiners.py             stops waiting for a follower that was about to join the ISR
+disk_syncs.py          the fsyncs that acknowledgements wait for
+successor.py           asks the controller to let another replica lead
 """

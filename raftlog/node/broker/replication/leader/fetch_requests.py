@@ -25,7 +25,8 @@ from msgspec.structs import replace
 from raftlog.base.environment import Environment
 from raftlog.base.errors import ErrorCode, FetchSessionIdNotFound
 from raftlog.base.ids import NO_NODE, Offset
-from raftlog.node.broker.replication.leader.fetch_service import Fetch, FetchService
+from raftlog.node.broker.replication.leader.fetch_service import FetchService
+from raftlog.node.broker.replication.leader.open_fetch import Fetch
 from raftlog.node.broker.replication.partitions.partition import Partition
 from raftlog.node.broker.replication.partitions.purgatory import NEVER, FetchPurgatory, Waiter
 from raftlog.node.broker.replication.partitions.read_types import (
@@ -459,7 +460,7 @@ class FetchRequests:
         """
         self._fetch_service.purgatory.supersede(connection)
         if session_id == NO_SESSION:
-            return self._fetch_service.read_range(partition, limits, target)
+            return self._fetch_service.cached_reads.read_range(partition, limits, target)
         watch = self.idle_watch(session_id, epoch, connection)
         if watch is None:
             return None
@@ -475,7 +476,7 @@ class FetchRequests:
         # This must be the only partition to read. It stays stale, like any that has sent records.
         if session.unsettled or len(session.stale) != 1 or place not in session.stale:
             return None
-        result = self._fetch_service.read_range(partition, limits, target)
+        result = self._fetch_service.cached_reads.read_range(partition, limits, target)
         if result is not None:
             place.target = target
             place.high_watermark = result.high_watermark

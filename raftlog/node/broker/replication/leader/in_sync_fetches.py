@@ -70,6 +70,8 @@ class InSyncFetches:
         """`limits` must permit reading all topics, and its `size_bytes_min` must be 1."""
         self._requests = requests
         self._service = service
+        self._progress = service.progress
+        self._reads = service.cached_reads
         self._purgatory = service.purgatory
         self._clock = clock
         self._limits = limits
@@ -106,7 +108,7 @@ class InSyncFetches:
                 return False
             assert partition.leading is not None
             try:
-                self._service.note_progress(partition, partition.leading, limits, target, now_ms)
+                self._progress.note_fetch(partition, partition.leading, limits, target, now_ms)
             except ApiError:
                 return False
             place.is_at_end = target.fetch_offset >= partition.log.log_end_offset
@@ -142,7 +144,7 @@ class InSyncFetches:
             result = None
             if partition is not None and partition.is_in_step(limits.replica_id, target):
                 room_bytes = min(target.size_bytes_max, limits.size_bytes_max - size_bytes)
-                result = self._service.read_in_step(partition, target, room_bytes)
+                result = self._reads.read_in_step(partition, target, room_bytes)
             if result is None:
                 self._respond_on_general_path(watch)
                 return
