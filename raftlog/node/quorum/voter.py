@@ -302,17 +302,7 @@ class Voter:
             if self.is_waiting_for_disk:
                 self._suspend_for_hung_disk()
                 return
-            if self._guards.sync_first:
-                self.journal.sync()
-            # This follows the sync: the replicated log must be on disk before this node votes.
-            if self.engine.recovery.is_complete:
-                self._on_returned()
-                self.engine.recovery.end()
-            self._flush()
-            self.applier.show_ready()
-            # Only tests sync this late, to show that the guard is needed.
-            if not self._guards.sync_first:
-                self.journal.sync()
+            self._sync_then_speak()
             # A single voter commits in the next tick, so it loops. If the applier has items left,
             # the event loop runs first, and the next turn continues with them.
             if self.applier.ready or not self.engine.has_more_to_do:
@@ -320,6 +310,16 @@ class Voter:
 
         self._transfers.end_outdated()
         self._own_snapshots.write_some(in_use=self._transfers.in_use)
+
+    def _sync_then_speak(self) -> None:
+        """Write term, vote and entries to disk. Only then send messages and apply entries."""
+        self.journal.sync()
+        # This follows the sync: the replicated log must be on disk before this node votes.
+        if self.engine.recovery.is_complete:
+            self._on_returned()
+            self.engine.recovery.end()
+        self._flush()
+        self.applier.show_ready()
 
     def _suspend_for_hung_disk(self) -> None:
         """End a turn before its sync, which would block the event loop for the whole hang.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pickle
 import random
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from raftlog.node.quorum.disk.journal import propose_command
 from raftlog.node.quorum.disk.snapshots import encode_snapshot
 from raftlog.node.quorum.engine.guards import Guards
 from raftlog.node.quorum.messages import FrameReceiver, FrameSender, MalformedMessage
+from tests.simulation.quorum.late_sync import late_sync
 
 both = pytest.mark.parametrize("guarded", [True, False], ids=["with", "without"])
 
@@ -38,7 +40,7 @@ class LosesAll(random.Random):
 @both
 def test_sync_first(guarded: bool) -> None:
     """A follower loses power while it syncs an entry: its response must not have been sent."""
-    bench = Bench(3, guards=Guards(sync_first=guarded))
+    bench = Bench(3)
     bench.elect(1)
     answers = bench.propose(1, b"acknowledged")
 
@@ -47,7 +49,7 @@ def test_sync_first(guarded: bool) -> None:
             raise PowerLoss
 
     bench.files[2].on_operation = lose_power
-    with pytest.raises(PowerLoss):
+    with nullcontext() if guarded else late_sync(), pytest.raises(PowerLoss):
         bench.run({1, 2})
     bench.files[2].on_operation = None
     bench.files[2].crash(LosesAll())

@@ -99,6 +99,7 @@ from tests.simulation.cluster.planting import MUTANTS, Mutant, around, mutant
 from tests.simulation.cluster.share_runs import run_sharing
 from tests.simulation.cluster.simulate import Outcome, run_plan
 from tests.simulation.cluster.standby_runs import run_unclean
+from tests.simulation.quorum.late_sync import late_sync
 
 __all__ = ["MUTANTS", "SEEDS_MAX", "Caught", "hunt"]
 
@@ -702,7 +703,7 @@ def journal_not_synced() -> Any:
 
 @mutant("a voter sends messages before it has synced its log")
 def speak_before_sync() -> Any:
-    return _without(sync_first=False)
+    return late_sync()
 
 
 @mutant("a voter loses its term and vote at a restart")

@@ -13,6 +13,7 @@ from changing_voters import run_growing_and_shrinking, run_isolated_leader, run_
 from checker import InvariantViolated
 from damaged_voters import run_damaged_snapshot, run_damaged_voters
 from histories import History, run_history, run_replaced_leader, run_slow_link
+from late_sync import late_sync
 
 from raftlog.base.ids import NO_NODE
 from raftlog.node.quorum.disk import log_checks
@@ -209,6 +210,7 @@ PLANTED: Final[dict[str, Planted]] = {
     "commands_checked": Planted(guards=Guards(commands_checked=False), first_seed=138),
     "reconciled_first": Planted(guards=Guards(reconciled_first=False), first_seed=19),
     "return_confirmed": Planted(guards=Guards(return_confirmed=False), first_seed=46),
+    "sync_first": Planted(late_sync),
     "transfers_kept": Planted(transfers_kept, run=run_replaced_leader, first_seed=38),
     "loss_noted_in_memory_first": Planted(loss_noted_in_memory_first, first_seed=915),
     "page_cache_trusted": Planted(page_cache_trusted),

@@ -11,8 +11,6 @@ from msgspec import Struct
 class Guards(Struct, frozen=True):
     """The rules. `Guards(fifo=False)` switches one off, in tests only."""
 
-    # Journal, term and vote are on disk before a message is sent or an entry is applied.
-    sync_first: bool = True
     # A snapshot message raises the commit index to its own index, no further.
     snapshot_commit_clamped: bool = True
     # A snapshot is on disk before the entries that it contains are deleted.
