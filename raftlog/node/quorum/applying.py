@@ -145,6 +145,7 @@ class Applier:
 
     def _slices_of(self, entry: Entry) -> Iterator[None]:
         command, index, term = entry
+        assert index > self.index, "entries are applied in order, and once"
         content = memoryview(command)[1:]
         header = parse_header(content)
         records = []

@@ -380,3 +380,11 @@ def test_after_a_failed_sync_a_restart_writes_the_tail_again() -> None:
     assert restarted.last_index == 12
     files.crash(random.Random(1))
     assert opened(files, segment_bytes=300).entries == restarted.entries
+
+
+@pytest.mark.parametrize(("term", "voted_for"), [(6, None), (7, 3), (7, None)])
+def test_neither_a_term_nor_a_vote_is_taken_back(term: int, voted_for: int | None) -> None:
+    journal = opened(MemoryFiles())
+    journal.set_term(7, 2)
+    with pytest.raises(AssertionError):
+        journal.set_term(term, voted_for)

@@ -141,6 +141,13 @@ def change_partition(
     if recovery_state is not None and recovery_state != partition.recovery_state and new_state < 0:
         new_state = recovery_state
 
+    isr_after = partition.isr if new_isr is None else new_isr
+    if leader != NO_NODE and not unclean:
+        assert leader in isr_after
+    if unclean and leader != partition.leader:
+        assert isr_after == (leader,)
+    assert not elr or set(elr).isdisjoint(isr_after)
+
     leader_change = r.NO_LEADER_CHANGE if leader == partition.leader else leader
     if leader_change == r.NO_LEADER_CHANGE and not set(partition.replicas) <= set(target.replicas):
         # A replica is removed. Naming the leader again raises the leader epoch, which fences the

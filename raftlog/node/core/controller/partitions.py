@@ -80,6 +80,8 @@ def _alter(
     if change is not None:
         records.append(change)
         partition = changed_partition(partition, change)
+        assert partition.leader_epoch >= present.leader_epoch
+        assert partition.partition_epoch > present.partition_epoch
         # The change can complete a reassignment that removes the leader.
         if partition.leader != node_id:
             return {

@@ -50,6 +50,7 @@ class EpochCache:
             self._starts.pop()
         self._epochs.append(epoch)
         self._starts.append(start_offset)
+        assert self._grows_after(len(self) - 2)
 
     def end_offset_for(
         self, epoch: LeaderEpoch, log_end_offset: Offset
@@ -95,6 +96,14 @@ class EpochCache:
         if after:
             del self._epochs[: after - 1], self._starts[: after - 1]
             self._starts[0] = start_offset
+            assert self._grows_after(0)
+
+    def _grows_after(self, index: int) -> bool:
+        """True unless the entry after this one has an epoch or a start that is not higher."""
+        return not 0 <= index < len(self) - 1 or (
+            self._epochs[index] < self._epochs[index + 1]
+            and self._starts[index] < self._starts[index + 1]
+        )
 
     def known_below(self, end_offset: Offset) -> EpochCache:
         """Return a copy in which `epoch_at` returns NO_LEADER_EPOCH from `end_offset` on."""
@@ -117,5 +126,7 @@ class EpochCache:
         """Read the content of `leader-epoch-checkpoint`. Raises ValueError."""
         cache = cls()
         for epoch, start in parse_checkpoint(text):
+            if int(epoch) < 0 or int(start) < 0:
+                raise ValueError(f"its entry {epoch} {start} has a negative number")
             cache.assign(int(epoch), int(start))
         return cache

@@ -542,6 +542,7 @@ class ProducerStates:
         if len(self.changes) == CHANGES_MAX:
             self._changes_start = self.changes.popleft()[0] + 1
         self.changes.append((offset, producer_id, None if is_new else state.copy()))
+        assert len(self.changes) <= CHANGES_MAX
 
     def truncate(self, end_offset: Offset) -> bool:
         """Forget the batches at or after `end_offset`.

@@ -112,6 +112,7 @@ class OpenTransactions:
                 # Merge with the last step. The last stable offset then waits for the later marker.
                 _, before = self.steps.pop()
             self.steps.append((marker_offset, before))
+            assert len(self.steps) <= STEPS_MAX
         return marker_offset + 1 if after is None else after
 
     def committed(self, high_watermark: Offset) -> None:

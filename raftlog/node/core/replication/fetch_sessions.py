@@ -266,6 +266,7 @@ class FetchSessions(Generic[Target]):
     def _resize(self, session: FetchSession[Target], size: int) -> None:
         if not session.privileged:
             self._consumers_size += size - session.size
+            assert self._consumers_size >= size
         session.size = size
 
     def open(
@@ -302,6 +303,7 @@ class FetchSessions(Generic[Target]):
         self._resize(session, len(session.partitions) + session.long_names_size)
         session.mark_all_stale()
         self._sessions[session_id] = session
+        assert len(self._sessions) <= self._slots_max
         return session, evicted
 
     def close(self, session_id: int) -> FetchSession[Target] | None:

@@ -252,13 +252,15 @@ class LeaderState:
     ) -> bool:
         """Note a follower's fetch: it has all records below `fetch_offset`.
 
-        Return True if its log end has moved.
+        The caller must have refused an offset beyond the leader's log. Return True if the
+        follower's log end has moved.
 
         Raises:
             UnknownLeaderEpoch: The node is not a replica. The leader's metadata may be out of date.
             NotLeaderOrFollower: The fetch has an old broker epoch. The follower has restarted
                 since, and may have lost records (KIP-903).
         """
+        assert fetch_offset <= leader_end_offset
         progress = self.followers.get(follower)
         if progress is None:
             raise UnknownLeaderEpoch(
@@ -381,6 +383,7 @@ class LeaderState:
                 mark = progress.log_end_offset
         if mark <= self.high_watermark:
             return False
+        assert self.high_watermark < mark <= leader_end_offset
         self.high_watermark = mark
         return True
 
@@ -511,6 +514,7 @@ class LeaderState:
             or partition_epoch < self.partition_epoch
         ):
             return False
+        assert change.partition_epoch == self.partition_epoch
         self._commit(isr, partition_epoch)
         return True
 
@@ -556,6 +560,13 @@ class LeaderState:
     def _propose(
         self, added: frozenset[NodeId], removed: frozenset[NodeId], own_broker_epoch: BrokerEpoch
     ) -> IsrChange:
+        assert self.pending is None
+        assert self.maximal_isr == self.isr
+        assert self.node_id not in removed
+        assert removed <= self.isr
+        assert added.isdisjoint(self.isr)
+        for node_id in added:
+            assert self.followers[node_id].log_end_offset >= self.high_watermark
         members = (self.isr | added) - removed
         # Use the order of the replicas, so that equal ISRs look equal. During a reassignment, a
         # member may be missing from the replicas.
@@ -580,6 +591,7 @@ class LeaderState:
         return NO_BROKER_EPOCH if progress is None else progress.broker_epoch
 
     def _commit(self, isr: Iterable[NodeId], partition_epoch: PartitionEpoch) -> None:
+        assert partition_epoch >= self.partition_epoch
         former_isr = self.isr
         self.isr = self.maximal_isr = frozenset(isr)
         self.forget_progress(former_isr)

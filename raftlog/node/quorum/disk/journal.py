@@ -341,6 +341,8 @@ class Journal:
         return KIND_NO_OP + batch
 
     def set_term(self, term: int, voted_for: NodeId | None) -> None:
+        assert term >= self._term
+        assert term > self._term or self._voted_for in (None, voted_for), "one vote in a term"
         self._has_won &= term == self._term
         self._term = term
         self._voted_for = voted_for

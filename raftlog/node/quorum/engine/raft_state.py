@@ -203,6 +203,7 @@ class RaftState:
 
     def enter_term(self, term: int) -> None:
         """Move to a later term, without voting in it."""
+        assert term > self.term
         # pysyncobj has no method for this. It gets a vote request that it must refuse, and only
         # takes over the term.
         self._node(NO_NODE)

@@ -75,7 +75,10 @@ def test_an_empty_checkpoint_has_no_epochs() -> None:
     assert EpochCache.from_text("").entries() == []
 
 
-@pytest.mark.parametrize("text", ["0\n", "1\n0\n", "0\n2\n1 2\n", "0\n1\nx y\n", "0\n1\n1\n"])
+@pytest.mark.parametrize(
+    "text",
+    ["0\n", "1\n0\n", "0\n2\n1 2\n", "0\n1\nx y\n", "0\n1\n1\n", "0\n1\n-1 5\n", "0\n1\n1 -5\n"],
+)
 def test_damaged_text_is_refused(text: str) -> None:
     with pytest.raises(ValueError):
         EpochCache.from_text(text)

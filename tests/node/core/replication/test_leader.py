@@ -335,3 +335,17 @@ def test_a_faulty_replica_joins_only_an_isr_that_needs_it(
         brokers, log_start_offset=0, own_broker_epoch=10, min_insync_replicas=minimum
     )
     assert (change is not None) == joins
+
+
+def test_a_follower_is_never_credited_with_more_than_the_leader_has() -> None:
+    with pytest.raises(AssertionError):
+        fetch(leader(), 2, 11, end=10)
+
+
+def test_the_high_watermark_never_leaves_the_log() -> None:
+    state = leader(isr=(1,))
+    with pytest.raises(AssertionError):
+        state.advance(
+            leader_end_offset=10, settled_offset=11, min_insync_replicas=1, now_ms=0, brokers={}
+        )
+    assert state.high_watermark == 0

@@ -362,6 +362,7 @@ class Partition:
     def _lead(
         self, image: PartitionImage, *, node_id: NodeId, lag_ms_max: int, now_ms: int
     ) -> None:
+        assert image.leader_epoch > self.leader_epoch
         mark = self.high_watermark
         end_offset = self.log.log_end_offset
         self.log.epochs.assign(image.leader_epoch, end_offset)
@@ -385,6 +386,7 @@ class Partition:
         self._leadership_changed(led=True)
 
     def _follow(self, image: PartitionImage) -> None:
+        assert image.leader_epoch > self.leader_epoch
         mark = self.high_watermark
         # This removes no records. It only drops a leader epoch that has none.
         self.log.truncate_to(self.log.log_end_offset)
