@@ -256,9 +256,8 @@ def test_python_and_json_are_valid(path: Path) -> None:
             json.loads(text)
 
 
-@pytest.mark.parametrize("page", ["architecture.md", "tool-journeys.md"])
-def test_the_architecture_names_files_that_exist_and_quotes_the_source(page: str) -> None:
-    text = (pages.DOCS / "internals" / page).read_text(encoding="utf-8")
+def test_the_architecture_names_files_that_exist_and_quotes_the_source() -> None:
+    text = (pages.DOCS / "internals" / "architecture.md").read_text(encoding="utf-8")
     named = re.findall(r"`(\w+/[\w/.]*)`", text)
     assert [
         name

@@ -31,7 +31,8 @@ def test_the_help_lists_all_kinds(command: list[str], capsys: pytest.CaptureFixt
 
 
 @pytest.mark.parametrize(
-    "path", ["__init__.py", "docs/internals/architecture.md", "ops/console/pages/jobs.html"]
+    "path",
+    ["pipelines/__init__.py", "docs/internals/architecture.md", "ops/console/pages/jobs.html"],
 )
 def test_the_maps_and_the_console_list_all_kinds(path: str) -> None:
     assert ALL_KINDS in (ROOT / "raftlog" / path).read_text(encoding="utf-8")
