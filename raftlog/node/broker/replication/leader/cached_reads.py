@@ -1,8 +1,8 @@
 """Checks each partition of a fetch, and reads it from the page cache. Nothing here waits.
 
 Nearly all fetches need no more than this. A partition that can't be read at once, within the
-memory and the time of this turn of the event loop, is left to cold_reads.py. A consumer's fetch that
-has some records already is answered with those.
+memory and the time of this turn of the event loop, is left to cold_reads.py. A consumer's fetch
+that has some records already is answered with those.
 
 `read_all` handles every case. `read_range` is a shortcut for a consumer that catches up, and
 `read_in_step` for a follower that is in sync.
