@@ -99,6 +99,7 @@ from tests.simulation.cluster.planting import MUTANTS, Mutant, around, mutant
 from tests.simulation.cluster.share_runs import run_sharing
 from tests.simulation.cluster.simulate import Outcome, run_plan
 from tests.simulation.cluster.standby_runs import run_unclean
+from tests.simulation.quorum.late_sync import late_sync
 
 __all__ = ["MUTANTS", "SEEDS_MAX", "Caught", "hunt"]
 
@@ -223,7 +224,7 @@ def in_sync_fetch_counts_sent_records() -> Any:
             if partition is not None and partition.is_in_step(watch.replica_id, target):
                 at_end = target._replace(fetch_offset=partition.log.log_end_offset)
                 with contextlib.suppress(ApiError):
-                    self._service.note_progress(
+                    self._progress.note_fetch(
                         partition, partition.leading, self._limits, at_end, watch.fetched_ms
                     )
 
@@ -702,7 +703,7 @@ def journal_not_synced() -> Any:
 
 @mutant("a voter sends messages before it has synced its log")
 def speak_before_sync() -> Any:
-    return _without(sync_first=False)
+    return late_sync()
 
 
 @mutant("a voter loses its term and vote at a restart")
