@@ -1,12 +1,13 @@
-"""The warning about missing acknowledgements, with a clock that the input moves."""
+"""What a sender does when acknowledgements stay away."""
 
 from types import SimpleNamespace
 from unittest import mock
 
 import pytest
+from confluent_kafka import KafkaError
 
 from raftlog.clients.records.librdkafka_producer import sender
-from raftlog.clients.records.text.record_types import Record
+from raftlog.clients.records.text.record_types import Chunk, Record, records_in
 
 
 class Producer:
@@ -46,3 +47,27 @@ def test_a_slow_pipe_gets_a_warning_only_in_an_outage(monkeypatch, is_answering,
     sending = sender.Sender(None, Producer(is_answering=is_answering), "t", warn=warnings.append)
     sending.send_all(sensor(), rate=None, poll_every=sender.POLL_EVERY, refresh=lambda: None)
     assert len(warnings) == count
+
+
+class FullProducer(Producer):
+    """Has room for two records, and each of them times out."""
+
+    def produce(self, *arguments):
+        if len(self.callbacks) == 2:
+            raise BufferError
+        super().produce(*arguments)
+
+    def poll(self, timeout_s):
+        while self.callbacks:
+            self.callbacks.pop()(KafkaError(KafkaError._MSG_TIMED_OUT), None)
+        return 0
+
+    flush = poll
+
+
+def test_the_rest_of_a_chunk_is_not_sent_after_a_timeout():
+    records = records_in([Chunk(Record(None, b"v", []), [None] * 9, [b"v"] * 9)])
+    sending = sender.Sender(None, FullProducer(is_answering=False), "t")
+    problem = sending.send_all(records, rate=None, poll_every=1, refresh=lambda: None)
+    assert (sending.sent, sending.failed) == (2, 2)
+    assert "the cluster does not take the records" in str(problem)

@@ -181,8 +181,8 @@ class Sender:
             # A slow input may need hours for `poll_every` records.
             if monotonic_s() >= self._watch_at_s:
                 self._watch_silence()
-            if self.first_error is not None and self._has_timed_out:
-                raise ClientError("the cluster does not take the records")
+            if self.first_error is not None:
+                self._stop_after_timeout()
             while rate is not None and (left_s := self.sent / rate - self.elapsed_s) > 0:
                 self._poll(min(left_s, SHOW_EVERY_S))
                 self._watch_silence()
@@ -223,6 +223,11 @@ class Sender:
     @property
     def _has_timed_out(self) -> bool:
         return self.first_error is not None and is_timeout(self.first_error)
+
+    def _stop_after_timeout(self) -> None:
+        """Raise ClientError after a timeout, so that no further record is stored behind the gap."""
+        if self._has_timed_out:
+            raise ClientError("the cluster does not take the records")
 
     def warn_of_refusal(self) -> None:
         """Wait a moment for the acknowledgements, and warn at once if a record was refused.
@@ -351,6 +356,7 @@ class Sender:
                     self._watch_silence()
                     self._poll(SHOW_EVERY_S)
                     self.interrupts.check()
+                    self._stop_after_timeout()
                 except _kafka_exception() as error:
                     self.first_error = self.first_error or error.args[0]
                     problem = f"record {self.sent + 1}: {self.why_refused(error.args[0])}"
