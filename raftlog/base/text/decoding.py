@@ -175,14 +175,15 @@ def lines_of_blocks(blocks: Iterable[bytes]) -> Iterator[bytes]:
 
 def blocks_of(source: BinaryIO, chunk_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:
     """Yield the whole lines that have arrived, as one block, without waiting for more."""
-    begun: list[bytes] = []  # The line that is not complete yet.
+    begun = BytesIO()  # The line that is not complete yet. It may be huge, and is not copied.
     while chunk := _arrived(source, chunk_bytes):
         lines, end, rest = chunk.rpartition(b"\n")
         if end:
-            yield b"".join((*begun, lines, end))
-            begun.clear()
-        begun.append(rest)
-    if last := b"".join(begun):
+            begun.write(lines + end)
+            yield begun.getvalue()
+            begun = BytesIO()
+        begun.write(rest)
+    if last := begun.getvalue():
         yield last
 
 

@@ -2,6 +2,7 @@
 
 import io
 import os
+import tracemalloc
 
 import pytest
 
@@ -64,3 +65,15 @@ def test_a_pipe_gives_its_whole_lines_without_waiting_for_more():
         assert [next(records).value, next(records).value] == [b"a", b"b"]
         pipe.write(b"d\n")
         assert next(records).value == b"cd"
+
+
+def test_a_huge_line_is_in_memory_only_twice():
+    size_bytes = 8 << 20
+    source = io.BytesIO(ROWS + b"x" * size_bytes + b"\n" + ROWS)
+    tracemalloc.start()
+    try:
+        read_through(records_of(lines_of(source)))
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 2.5 * size_bytes

@@ -188,13 +188,15 @@ def records_of_lines(
                 ahead = [text.line]
 
         for block in chain(ahead, groups_of(lines)):
-            values = block.removesuffix(b"\n").split(b"\n")
+            values = block.split(b"\n")
+            if block.endswith(b"\n"):
+                values.pop()
             if b"\r" in block:
                 values = [value.rstrip(b"\r") for value in values]
             first_number = number + 1
             number += len(values)
             # Only the first line that is not UTF-8 is looked at, so there is at most one warning.
-            if is_utf_8 and key_field is None:
+            if is_utf_8 and key_field is None and not block.isascii():
                 is_utf_8 = _check_encoding(block, first_number, note, spell)
             if chunk := chunk_of(values, first_number):
                 yield chunk
