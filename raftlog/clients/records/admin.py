@@ -322,7 +322,7 @@ class RecordAdmin(Connected):
             if registry is not None and isinstance(records, RecordFile):
                 original, given = with_original_topic(given)
             source = _Source(given)
-            outgoing: Iterable[record_types.Record] = source
+            outgoing: Iterable[record_types.Record] = iter(source)
 
             with as_client_errors():
                 if registry is not None and isinstance(records, RecordFile):
@@ -569,8 +569,11 @@ class _Source:
         self._raised: Exception | None = None
 
     def __iter__(self) -> Iterator[record_types.Record]:
+        return record_types.records_in(self._parts())
+
+    def _parts(self) -> Iterator[record_types.Part]:
         try:
-            yield from self._records
+            yield from record_types.parts_of(self._records)
         except Exception as error:
             self._raised = error
             raise ClientError(str(error)) from None
@@ -602,9 +605,9 @@ class _Source:
                 return None
             return error
 
-        def until_refused() -> Iterator[record_types.Record]:
-            for record in records:
-                yield record
+        def until_refused() -> Iterator[record_types.Part]:
+            for part in sender.parts_of(records, rate=rate):
+                yield part
                 if sender.first_error is not None and failure() is not None:
                     raise ClientError("a record was refused")
 
@@ -612,7 +615,10 @@ class _Source:
         sender.interrupts = Interrupts(is_library=True)
         with sender.interrupts:
             problem = sender.send_all(
-                until_refused(), rate=rate, poll_every=POLL_EVERY, refresh=refresh
+                record_types.records_in(until_refused()),
+                rate=rate,
+                poll_every=POLL_EVERY,
+                refresh=refresh,
             )
 
         if isinstance(problem, Interrupted):

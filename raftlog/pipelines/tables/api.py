@@ -32,6 +32,7 @@ from raftlog.clients.records.librdkafka_producer.partitioners import (
 from raftlog.clients.records.librdkafka_producer.placement import Placement, first_of
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.registry_access import LOCAL
+from raftlog.clients.records.text.record_types import parts_of, records_in
 
 from . import DERIVE, SAMPLE_DEFAULT
 
@@ -249,8 +250,9 @@ def write(
             records = chain(first_of(unexpired), unexpired)
         is_topic_new = False
         if not exists:
-            # Convert the first row first, so that no topic is created for an invalid table.
-            records = chain(list(islice(records, 1)), records)
+            # Convert the first rows first, so that no topic is created for an invalid table.
+            parts = parts_of(records)
+            records = records_in(chain(list(islice(parts, 1)), parts))
             is_topic_new = client.create_topic(topic)
         if rows.has_partitions:
             records = Placement(records, is_topic_new, rows.warn, partitioner=named)
@@ -302,7 +304,7 @@ def _records_of(
         else:
             registry = client.registry(url)
         if registry is None:
-            return rows.records()
+            return rows.records_in_chunks()
         return rows.encoded(registry, topic, None, argument="schema=")
 
     registry = client.registry(url)

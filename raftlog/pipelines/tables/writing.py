@@ -11,7 +11,7 @@ from functools import cache, partial
 from itertools import chain, islice, repeat
 from operator import itemgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import pyarrow as pa
 from pyarrow import types
@@ -21,7 +21,7 @@ from raftlog.clients.client.errors import ClientError, InvalidArgument
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.codec import Part, Schema, SchemaId
 from raftlog.clients.records.text.input_formats import Refuse
-from raftlog.clients.records.text.record_types import ANY_PARTITION, NOW, Record
+from raftlog.clients.records.text.record_types import ANY_PARTITION, NOW, Chunk, Record, records_in
 
 from .columns import KEY, OF_RECORD, PARTITION, RAW_VALUE, TIMESTAMP, TOMBSTONE
 from .decoding import kind_of
@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from raftlog.clients.records.schemas.registry import SchemaRegistry
 
 ROWS_PER_STEP: Final = 4096  # Only this many rows are Python objects at a time.
+ROWS_PER_CHUNK: Final = 256  # A sender looks for failures only between chunks.
 # The stored values of other extension types may mean anything.
 EXTENSIONS: Final = ("arrow.json", "arrow.uuid")
 RAW_VALUE_WINS: Final = (
@@ -45,6 +46,13 @@ RAW_VALUE_WINS: Final = (
 )
 
 Contents: TypeAlias = Sequence[bytes | None]  # The key or the value of each row.
+
+
+class _Step(NamedTuple):
+    """The rows that are converted together."""
+
+    columns: Mapping[str, Sequence[Any]]  # By field of `Record`.
+    problem: tuple[int, str] | None  # The first row that can't be sent, and the reason.
 
 
 @dataclass(frozen=True)
@@ -168,17 +176,24 @@ class Rows:
 
         Raises InvalidArgument, and the iterator raises ClientError.
         """
+        return chain.from_iterable(map(_records_of, self._steps(keys, values)))
+
+    def records_in_chunks(self) -> Iterator[Record]:
+        """Like `records`, but a sender is faster with these. They do not serve a rejects file."""
+        steps = self._steps(None, None)
+        return records_in(
+            chain.from_iterable(_chunks_of(step) or _records_of(step) for step in steps)
+        )
+
+    def _steps(self, keys: Versions | None, values: Versions | None) -> Iterator[_Step]:
         self._check_types(
             has_extensions=values is not None and values.chosen.target.frame is not None
         )
-        steps = (
-            batch.slice(start, ROWS_PER_STEP)
+        warn_once = cache(self.warn)
+        return (
+            self._step_of(batch.slice(start, ROWS_PER_STEP), keys, values, warn_once)
             for batch in self.stream
             for start in range(0, len(batch), ROWS_PER_STEP)
-        )
-        warn_once = cache(self.warn)
-        return chain.from_iterable(
-            self._records_of(batch, keys, values, warn_once) for batch in steps
         )
 
     def keys_and_values(self) -> tuple[list[bytes | None], list[bytes | None]]:
@@ -194,13 +209,13 @@ class Rows:
             values += Target().values(batch, self.stream.schema).rows
         return keys, values
 
-    def _records_of(
+    def _step_of(
         self,
         batch: pa.RecordBatch,
         key_versions: Versions | None,
         versions: Versions | None,
         warn: Callable[[str], None],
-    ) -> Iterator[Record]:
+    ) -> _Step:
         values = RowForms(versions, lambda target: target.values(batch, self.stream.schema))
         keys = RowForms(key_versions, partial(self._keys, batch))
         own_keys = self._own_keys(batch, keys, key_versions)
@@ -213,7 +228,7 @@ class Rows:
         forms = {"key": keys, "value": values}
         rows = range(len(batch))
         sent_keys, lines, as_bytes = self._contents(keys.texts.rows, values.texts.rows, parts)
-        columns: dict[str, Sequence[object]] = {
+        columns: dict[str, Sequence[Any]] = {
             "key": sent_keys,
             "value": _without_tombstones(lines, parts.are_tombstones),
             "headers": (
@@ -226,15 +241,7 @@ class Rows:
         }
         if has_other_forms:
             columns["other_forms"] = [partial(_other_forms, forms, row) for row in rows]
-        fields = [
-            columns[name] if name in columns else repeat(Record._field_defaults[name])
-            for name in Record._fields
-        ]
-        # Unlike `Record` itself, this runs no Python code for each row.
-        records = map(tuple.__new__, repeat(Record), zip(*fields, strict=False))
-        if problem := min(self._problems(lines, parts), key=itemgetter(0), default=None):
-            return _until_problem(records, *problem)
-        return records
+        return _Step(columns, min(self._problems(lines, parts), key=itemgetter(0), default=None))
 
     def _parts_of(self, batch: pa.RecordBatch, warn: Callable[[str], None]) -> RecordParts:
         parts = parts_of(batch, warn)
@@ -311,6 +318,35 @@ class Rows:
     def _check_types(self, *, has_extensions: bool) -> None:
         for field in self.stream.schema:
             _check_type(field, field.name, has_extensions=has_extensions)
+
+
+def _records_of(step: _Step) -> Iterator[Record]:
+    fields = [
+        step.columns[name] if name in step.columns else repeat(Record._field_defaults[name])
+        for name in Record._fields
+    ]
+    # Unlike `Record` itself, this runs no Python code for each row.
+    records = map(tuple.__new__, repeat(Record), zip(*fields, strict=False))
+    return records if step.problem is None else _until_problem(records, *step.problem)
+
+
+def _chunks_of(step: _Step) -> list[Chunk]:
+    """Return no chunks unless the rows differ only in their keys and values."""
+    shared = dict(step.columns)
+    keys, values, _ = shared.pop("key"), shared.pop("value"), shared.pop("line")
+    if (
+        step.problem is not None
+        or None in values
+        or keys.count(None) not in (0, len(keys))
+        or any(column.count(column[0]) < len(column) for column in shared.values())
+    ):
+        return []
+    rest = {name: column[0] for name, column in shared.items()}
+    cuts = (slice(start, start + ROWS_PER_CHUNK) for start in range(0, len(keys), ROWS_PER_CHUNK))
+    return [
+        Chunk(Record(keys[cut.start], values[cut.start], **rest), keys[cut], values[cut])
+        for cut in cuts
+    ]
 
 
 def _has_any(column: Sequence[object]) -> bool:

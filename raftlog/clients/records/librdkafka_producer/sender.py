@@ -175,9 +175,7 @@ class Sender:
         refresh: Callable[[], None],
     ) -> None:
         """Pass the records to librdkafka, at most `rate` in a second."""
-        takes_chunks = rate is None and self._takes_chunks
-        parts: Iterable[Part] = parts_of(records) if takes_chunks else records
-        for part in self.interrupts.awaited(parts):
+        for part in self.interrupts.awaited(self.parts_of(records, rate=rate)):
             # A slow input may need hours for `poll_every` records.
             if monotonic_s() >= self._watch_at_s:
                 self._watch_silence()
@@ -193,6 +191,10 @@ class Sender:
                 self._poll(0)
                 self._note_answers()
                 refresh()
+
+    def parts_of(self, records: Iterable[Record], *, rate: float | None) -> Iterable[Part]:
+        """Return the records in the parts that are sent in one step."""
+        return parts_of(records) if rate is None and self._takes_chunks else records
 
     @property
     def _takes_chunks(self) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from importlib import import_module
 from typing import Final
 
+from raftlog.base.text.grouped import groups_of
 from raftlog.clients.client.errors import InvalidArgument, Refused
 from raftlog.clients.records.librdkafka_producer.topics import Topic
 from raftlog.clients.records.record import JobRecord, Record, is_structured
@@ -30,8 +31,14 @@ class Conversion:
 
     def all_outgoing(self, items: Iterable[object]) -> Iterator[record_types.Record]:
         """Convert the items of a call that may block."""
+        return record_types.records_in(self._parts(groups_of(items)))
+
+    def _parts(self, items: Iterator[object]) -> Iterator[record_types.Part]:
         for item in items:
-            if type(item) is record_types.Record and not item.is_copy:  # A row of a table.
+            # The rows of a table arrive in these forms.
+            if type(item) is record_types.Chunk or (
+                type(item) is record_types.Record and not item.is_copy
+            ):
                 yield item
                 continue
             if source := self._unknown_source(item):
