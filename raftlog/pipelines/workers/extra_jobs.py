@@ -12,7 +12,7 @@ from typing import Final
 ROUND_S: Final = 0.01  # The jobs of one fetch should end within this time.
 WAIT_S_MAX: Final = 0.03  # An extra job that has not begun by then is given back.
 QUICK_COUNT_MIN: Final = 16  # So many quick successes come before the first extra job.
-EXTRA_MAX: Final = 32
+EXTRA_MAX: Final = 64
 
 
 class ExtraJobs:
