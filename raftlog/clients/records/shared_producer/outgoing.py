@@ -17,6 +17,7 @@ from .publisher import Call
 from .waiting import run_blocking
 
 TRACE_HEADERS: Final = ("traceparent", "tracestate")
+_DEFAULTS: Final = record_types.Record(None, None, [])[3:]
 
 
 class Conversion:
@@ -35,6 +36,9 @@ class Conversion:
 
     def _parts(self, items: Iterator[object]) -> Iterator[record_types.Part]:
         for item in items:
+            if type(item) is bytes:  # It is no copy.
+                yield self.outgoing(item)
+                continue
             # The rows of a table arrive in these forms.
             if type(item) is record_types.Chunk or (
                 type(item) is record_types.Record and not item.is_copy
@@ -70,9 +74,10 @@ class Conversion:
     def outgoing(self, record: object) -> record_types.Record:
         """Convert the next item. Raises InvalidArgument."""
         self._number += 1
-        number = self._number
         if type(record) is bytes:
-            return record_types.Record(None, record, [*self._trace])
+            # This takes half the time of `Record(…)`.
+            return tuple.__new__(record_types.Record, (None, record, [*self._trace], *_DEFAULTS))
+        number = self._number
         if isinstance(record, record_types.Record):  # The rows of a table arrive in this form.
             return record
         if not isinstance(record, Record):
