@@ -644,9 +644,10 @@ def _read(
     """Yield the records in their public form. The reader connects when the first is requested."""
     with as_client_errors():
         reader = consumption.open_reader(events, decode)
-    with closing(reader), _group_errors(group), closing(consumption.records(reader)) as records:
-        for found in records:
-            yield record_of(_checked(found))
+    with closing(reader), _group_errors(group), closing(consumption.chunks(reader)) as chunks:
+        # A group commits a chunk only when the next one is requested.
+        for chunk in chunks:
+            yield from map(record_of, chunk if decode is None else map(_checked, chunk))
 
 
 @contextmanager

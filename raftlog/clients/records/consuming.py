@@ -41,7 +41,6 @@ from .record_reader.reader import (
     Reader,
     Selection,
     Tail,
-    records_in,
 )
 from .share_groups.share_reader import ACCEPT, REJECT, RELEASE, ShareReader
 from .text.record_types import Consumed
@@ -325,10 +324,6 @@ class Consumption:
             times_ms=self._times_ms,
             connections=self._brokers.take_connections() if options.group is None else (),
         )
-
-    def records(self, reader: Reader | ShareReader) -> Generator[Consumed]:
-        """Like `chunks`, but return the records one by one."""
-        return records_in(self.chunks(reader))
 
     def chunks(self, reader: Reader | ShareReader) -> Generator[Chunk]:
         """Bring the reader to its start, and return its records in chunks.

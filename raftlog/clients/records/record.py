@@ -169,16 +169,16 @@ def record_of(found: Consumed) -> ConsumedRecord:
 
     This skips the checks of `Record.__init__`, because every record in a topic must be readable.
     """
-    record = ConsumedRecord.__new__(ConsumedRecord)
-    vars(record).update(
-        value=found.value,
-        key=found.key,
-        headers=tuple(found.headers),
-        timestamp_ms=None if found.timestamp_ms == -1 else found.timestamp_ms,
-        topic=found.topic,
-        partition=found.partition,
-        offset=found.offset,
-    )
+    topic, partition, offset, timestamp_ms, key, value, headers = found[:7]
+    record = object.__new__(ConsumedRecord)
+    parts = record.__dict__  # Assigning each item is faster than `update`.
+    parts["value"] = value
+    parts["key"] = key
+    parts["headers"] = tuple(headers) if headers else ()
+    parts["timestamp_ms"] = None if timestamp_ms == -1 else timestamp_ms
+    parts["topic"] = topic
+    parts["partition"] = partition
+    parts["offset"] = offset
     return record
 
 

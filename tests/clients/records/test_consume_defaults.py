@@ -27,7 +27,7 @@ from raftlog.clients.records import reading_notes
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.consuming import COMMAND, ConsumeOptions, Consumption
 from raftlog.clients.records.record_reader import ranges
-from raftlog.clients.records.record_reader.reader import Events
+from raftlog.clients.records.record_reader.reader import Events, records_in
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import WAIT_S, eventually
@@ -83,7 +83,7 @@ def following(cluster: Cluster, topic: str, events: Events, **given: Any) -> Ite
     with Brokers(Session(cluster.bootstrap_servers, timeout_s=WAIT_S)) as brokers:
         consumption = Consumption(brokers, [topic], options, warn=events.warn)
     with closing(consumption.open_reader(events, None)) as reader:
-        yield consumption.records(reader)
+        yield records_in(consumption.chunks(reader))
 
 
 class Warned(Exception):

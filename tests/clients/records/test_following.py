@@ -20,6 +20,7 @@ from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.session import Session
 from raftlog.clients.records.consuming import COMMAND, ConsumeOptions, Consumption
 from raftlog.clients.records.record_reader import iterator, membership, reader
+from raftlog.clients.records.record_reader.reader import records_in
 from raftlog.clients.records.schemas.conversion import Decoder
 from raftlog.clients.records.text.record_types import Consumed
 from raftlog.testing import Cluster
@@ -128,7 +129,8 @@ def test_the_command_skips_only_the_records_from_before_its_start(
     with Brokers(Session(cluster.bootstrap_servers, timeout_s=WAIT_S)) as brokers:
         consumption = Consumption(brokers, ["t"], options, warn=pytest.fail)
     with closing(consumption.open_reader(Growing(), None)) as following:
-        found = {(each.partition, each.value) for each in consumption.records(following)}
+        records = records_in(consumption.chunks(following))
+        found = {(each.partition, each.value) for each in records}
     assert found == {(0, b"new"), (1, b"new")}
 
 
