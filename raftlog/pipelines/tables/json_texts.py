@@ -5,6 +5,9 @@ Each text is what `exact_json.dumps` writes for the row of `json_rows`.
 
 from __future__ import annotations
 
+import struct
+from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final
 
 import msgspec
@@ -35,7 +38,7 @@ def json_objects(batch: pa.RecordBatch, wanted: Type, *, is_avro: bool) -> list[
     parts: list[pa.Array | bytes] = []
     for name, column in zip(batch.schema.names, columns, strict=True):
         before = b"%b%b: " % (b", " if parts else b"{", exact_json.dumps(name))
-        parts += before, column.fill_null(pa.scalar(b"null", TEXT))
+        parts += before, column.fill_null(_array_of([b"null"])[0])
     return list(_joined(*parts, b"}").to_pylist())
 
 
@@ -50,10 +53,17 @@ def _texts(array: pa.Array, wanted: Type, *, is_avro: bool) -> pa.Array:
             return _joined(b'"', array.cast(TEXT), b'"')
     values = json_values(array, wanted, is_avro=is_avro)
     if is_one_of(kind, SCALARS):
-        return pc.split_pattern(pa.array([_encode_lines(values)], TEXT), b"\n").values[:-1]
-    return pa.array(map(exact_json.dumps, values), TEXT, size=len(values))
+        return pc.split_pattern(_array_of([_encode_lines(values)]), b"\n").values[:-1]
+    return _array_of(list(map(exact_json.dumps, values)))
+
+
+def _array_of(texts: Sequence[bytes]) -> pa.Array:
+    """`pa.array` and `pa.scalar` would import pandas if it is installed, which takes 0.4 s."""
+    offsets = struct.pack(f"={len(texts) + 1}q", 0, *accumulate(map(len, texts)))
+    buffers = [None, pa.py_buffer(offsets), pa.py_buffer(b"".join(texts))]
+    return pa.Array.from_buffers(TEXT, len(texts), buffers)
 
 
 def _joined(*parts: pa.Array | bytes) -> pa.Array:
-    typed = [pa.scalar(part, TEXT) if isinstance(part, bytes) else part for part in (*parts, b"")]
+    typed = [_array_of([part])[0] if isinstance(part, bytes) else part for part in (*parts, b"")]
     return pc.binary_join_element_wise(*typed)  # The last argument is the separator.

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
@@ -9,6 +12,7 @@ import pytest
 
 from raftlog.clients.records.text.record_types import Chunk, parts_of
 from raftlog.pipelines.tables.writing import ROWS_PER_CHUNK, Rows
+from tests.waiting import WAIT_S
 
 COUNT = ROWS_PER_CHUNK + 1
 
@@ -36,3 +40,16 @@ def test_only_rows_that_are_alike_share_a_chunk(
     expected = [record._replace(line=b"") for record in Rows(table.to_reader()).records()]
     found = Rows(table.to_reader()).records_in_chunks()
     assert [record._replace(line=b"") for record in found] == expected
+
+
+def test_plain_rows_need_no_import_of_pandas(tmp_path: Path) -> None:
+    table = pa.table({"n": [1, None], "x": [1.5, 2.0], "text": ["a", '"'], "list": [[1], []]})
+    with pa.ipc.new_stream(tmp_path / "rows", table.schema) as file:
+        file.write(table)
+    program = (
+        "import sys, pyarrow; from raftlog.pipelines.tables.writing import Rows;"
+        "rows = Rows(pyarrow.ipc.open_stream(sys.argv[1]), 'text');"
+        "print(len(list(rows.records_in_chunks())), 'pandas' in sys.modules)"
+    )
+    command = [sys.executable, "-c", program, str(tmp_path / "rows")]
+    assert subprocess.check_output(command, text=True, timeout=WAIT_S).split() == ["2", "False"]
