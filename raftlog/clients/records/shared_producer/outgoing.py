@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from importlib import import_module
 from typing import Final
 
+from raftlog.base.text.grouped import groups_of
 from raftlog.clients.client.errors import InvalidArgument, Refused
 from raftlog.clients.records.librdkafka_producer.topics import Topic
 from raftlog.clients.records.record import JobRecord, Record, is_structured
@@ -16,6 +17,7 @@ from .publisher import Call
 from .waiting import run_blocking
 
 TRACE_HEADERS: Final = ("traceparent", "tracestate")
+_DEFAULTS: Final = record_types.Record(None, None, [])[3:]
 
 
 class Conversion:
@@ -30,8 +32,17 @@ class Conversion:
 
     def all_outgoing(self, items: Iterable[object]) -> Iterator[record_types.Record]:
         """Convert the items of a call that may block."""
+        return record_types.records_in(self._parts(groups_of(items)))
+
+    def _parts(self, items: Iterator[object]) -> Iterator[record_types.Part]:
         for item in items:
-            if type(item) is record_types.Record and not item.is_copy:  # A row of a table.
+            if type(item) is bytes:  # It is no copy.
+                yield self.outgoing(item)
+                continue
+            # The rows of a table arrive in these forms.
+            if type(item) is record_types.Chunk or (
+                type(item) is record_types.Record and not item.is_copy
+            ):
                 yield item
                 continue
             if source := self._unknown_source(item):
@@ -63,9 +74,10 @@ class Conversion:
     def outgoing(self, record: object) -> record_types.Record:
         """Convert the next item. Raises InvalidArgument."""
         self._number += 1
-        number = self._number
         if type(record) is bytes:
-            return record_types.Record(None, record, [*self._trace])
+            # This takes half the time of `Record(…)`.
+            return tuple.__new__(record_types.Record, (None, record, [*self._trace], *_DEFAULTS))
+        number = self._number
         if isinstance(record, record_types.Record):  # The rows of a table arrive in this form.
             return record
         if not isinstance(record, Record):
