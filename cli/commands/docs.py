@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import sys
@@ -72,7 +71,7 @@ def docs(
         return
     page = " ".join(words)
     # A page shows its links as `../recovering/restore.md#steps`, so that form names a page, too.
-    if _name(page) not in _links() and (found := search(page)):
+    if _name(page) not in _pages() and (found := search(page)):
         _show_found(found, as_json=session.as_json)
         return
     text = read_page(_name(page))
@@ -135,25 +134,17 @@ def _headings(text: str) -> list[re.Match[str]]:
     return [found for found in HEADING_OR_CODE.finditer(text) if found["level"]]
 
 
-def _links() -> dict[str, str]:
-    """Return the path of each page by its name, also by the names of merged pages."""
-    aliases = json.loads((MANUAL / "aliases.json").read_text(encoding="utf-8"))
-    links = {_name(old): new for old, new in aliases.items()}
-    return links | {path.stem: str(path.relative_to(MANUAL)) for path in MANUAL.rglob("*.md")}
+def _pages() -> dict[str, Path]:
+    return {path.stem: path for path in MANUAL.rglob("*.md")}
 
 
 def read_page(name: str, *, section: str = "") -> str:
-    """Return a page, or the section with this anchor. Raises ClientError.
-
-    The name of a page that was merged into another gives the section that it became.
-    """
-    links = _links()
-    if name not in links:
-        raise _no_such_page(name, sorted(links))
-    file, _, alias_anchor = links[name].partition("#")
-    text = (MANUAL / file).read_text(encoding="utf-8")
-    anchor = section or alias_anchor
-    return _section(text, anchor) if anchor else text
+    """Return a page, or the section with this anchor. Raises ClientError."""
+    pages = _pages()
+    if name not in pages:
+        raise _no_such_page(name, sorted(pages))
+    text = pages[name].read_text(encoding="utf-8")
+    return _section(text, section) if section else text
 
 
 def _section(text: str, anchor: str) -> str:

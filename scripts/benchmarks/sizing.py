@@ -183,7 +183,7 @@ def parse_workload(pairs: Sequence[str]) -> Workload:
 def main() -> int:
     parser = argparse.ArgumentParser(
         prog="scripts/bench sizing",
-        description="Fit and test the formula of `raftlog docs sizing-formula`.",
+        description="Fit and test the formula of `raftlog docs sizing`.",
     )
     parser.add_argument(
         "--write", action="store_true", help="also write the tables into the manual"

@@ -1,4 +1,4 @@
-"""The formula of `raftlog docs sizing-formula`, from a workload to what its brokers use.
+"""The formula of `raftlog docs sizing`, from a workload to what its brokers use.
 
 The page quotes `Workload` and `counts`.
 """

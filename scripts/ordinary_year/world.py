@@ -47,7 +47,7 @@ class World(Shop):
             seed=seed,
         )
         if cluster.has_older_release():
-            # The workers are of this release, and `raftlog docs upgrade-notes` asks for this.
+            # The workers are of this release, and `raftlog docs changelog` asks for this.
             self.cluster.run("raftlog acls allow app describe-configs alter-configs -g", BILLING)
 
         self.random = Random(seed)

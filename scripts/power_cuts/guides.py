@@ -140,7 +140,9 @@ def installed_disk(machine: VirtualMachine, image: Path, name: str) -> Path:
 
 def _guide(name: str) -> str:
     # The page on containers also covers Kubernetes.
-    return read_page(name, section="run-a-cluster-in-containers" if name == "containers" else "")
+    if name == "systemd":
+        return read_page("one-machine", section="run-raftlog-under-systemd")
+    return read_page("containers", section="run-a-cluster-in-containers")
 
 
 def _tar_of(files: list[Path]) -> bytes:

@@ -51,33 +51,13 @@ def test_a_page_is_found_by_its_name_or_by_a_link_to_it(page, capsys):
     assert capsys.readouterr().out == (MANUAL / "recovering/restore.md").read_text(encoding="utf-8")
 
 
-@pytest.mark.parametrize(
-    ("name", "shown"),
-    [
-        ("first", "# The `first`\n\n```sh\n# A comment\n```\n\n## Steps\n"),
-        ("../guides/last.md#steps", "# The last\n\nText.\n"),
-    ],
-)
-def test_a_merged_page_is_shown_without_its_neighbours(name, shown, tmp_path, monkeypatch, capsys):
-    (tmp_path / "both.md").write_text(
-        "# Both\n\n## The `first`\n\n```sh\n# A comment\n```\n\n### Steps\n\n## The last\n\nText.\n"
-    )
-    (tmp_path / "aliases.json").write_text(
-        '{"guides/first.md": "both.md#the-first", "guides/last.md": "both.md#the-last"}'
-    )
-    monkeypatch.setattr("raftlog_cli.commands.docs.MANUAL", tmp_path)
-    docs(SimpleNamespace(as_json=False), [name])
-    assert capsys.readouterr().out == shown
-
-
-def test_the_name_of_a_merged_page_is_suggested():
-    with pytest.raises(ClientError, match="similar: kubernetes"):
-        docs(SimpleNamespace(as_json=False), ["kubernets"])
+def test_a_similar_name_is_suggested():
+    with pytest.raises(ClientError, match="similar: containers"):
+        docs(SimpleNamespace(as_json=False), ["contaners"])
 
 
 @pytest.fixture
 def small_manual(tmp_path, monkeypatch):
-    (tmp_path / "aliases.json").write_text("{}")
     (tmp_path / "changelog.md").write_text("# Changes\n\n## Dead letters\n\nNew.\n")
     (tmp_path / "queues.md").write_text(
         "# Queues\n\nA job may become a [dead\nletter](secret.md).\n\n"

@@ -1,6 +1,6 @@
 """Every API, sent by clients with different permissions, gives the answers of Apache Kafka.
 
-`raftlog docs kafka-differences` has the differences.
+`raftlog docs compatibility` has the differences.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ SETTINGS = {
 PREFIX = "as "
 
 # The users of a case that get another answer than from Kafka.
-# `raftlog docs kafka-differences` says why.
+# `raftlog docs compatibility` says why.
 DIFFERENCES = {
     "fetch-as-follower": {"needed"},
     "metadata-that-creates": {"needed"},

@@ -18,7 +18,7 @@ import typer
 import yaml
 from manual import fault_summary, pages
 from manual.markdown import between
-from raftlog_cli.commands.docs import anchor_of, read_page
+from raftlog_cli.commands.docs import anchor_of
 from raftlog_cli.main import make_app, run
 
 from raftlog.base.version import VERSION
@@ -27,7 +27,6 @@ from tests.deployment_files import CONTAINERS_GUIDE, DEPLOY
 from tests.manual_pages import FENCE, PAGES, ROOT, blocks, typed_lines
 
 APP: Any = typer.main.get_command(make_app())
-ALIASES = json.loads((pages.DOCS / "aliases.json").read_text(encoding="utf-8"))
 PLACEHOLDER = re.compile(r"[A-Z_]+…?|…|\[.*")
 each_page = pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
 
@@ -73,16 +72,20 @@ def test_the_command_lists_every_page(capsys: pytest.CaptureFixture[str]) -> Non
     assert listed == {path.stem for path in pages.DOCS.rglob("*.md")}
 
 
-@pytest.mark.parametrize(("old", "new"), ALIASES.items())
-def test_the_name_of_a_merged_or_moved_page_shows_its_new_place(old: str, new: str) -> None:
-    file, _, anchor = new.partition("#")
-    existing = anchors(pages.DOCS / file)
-    expected = anchor or existing[0]
-    assert existing.count(expected) == 1
-    assert not (pages.DOCS / old).exists()
-
-    title = read_page(Path(old).stem).partition("\n")[0]
-    assert anchor_of(title.removeprefix("# ")) == expected
+def test_every_page_that_the_source_names_exists() -> None:
+    # A line break, also between two string literals or two comments, may come before each word.
+    gap = r'(?: | ?"?\n\s*(?:f?"|# )?)'
+    mention = re.compile(rf'raftlog{gap}docs{gap}([a-z][\w-]*)|"raftlog",\s+"docs",\s+"([\w-]+)"')
+    named = {
+        (str(path.relative_to(ROOT)), found[1] or found[2])
+        for folder in ("raftlog", "cli", "scripts")
+        for path in (ROOT / folder).rglob("*")
+        if path.suffix in (".py", ".html", ".js", ".yaml", ".txt")
+        for found in mention.finditer(path.read_text(encoding="utf-8"))
+    }
+    existing = {path.stem for path in pages.DOCS.rglob("*.md")}
+    assert len(named) > 20
+    assert {(path, name) for path, name in named if name not in existing} == set()
 
 
 def test_no_page_installs_a_frozen_copy_of_the_clone() -> None:

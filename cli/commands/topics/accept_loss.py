@@ -94,7 +94,7 @@ def warn_of_archive(brokers: Brokers) -> None:
             print_warning(
                 f"The archive {report.url} may have these records, "
                 "and a later upload replaces them. "
-                "Save them first: see 'When no copy is left' in `raftlog docs damage`."
+                "Save them first: see 'When no copy is left' in `raftlog docs failed-disk`."
             )
             return
 

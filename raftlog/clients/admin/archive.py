@@ -209,7 +209,7 @@ class ArchiveAdmin(Connected):
         found = {}
         for node, report in self._brokers.retry(lambda: archive_reports(self._brokers)).items():
             if report is None:
-                raise ClientError(f"broker {node} has no archive; see `raftlog docs archive`")
+                raise ClientError(f"broker {node} has no archive; see `raftlog docs backup`")
             if report.is_read_only:
                 raise ClientError(f"broker {node} only reads the archive: archive.read.only is set")
             found[node] = report

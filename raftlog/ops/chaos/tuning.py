@@ -30,7 +30,7 @@ LIBRDKAFKA: Final[Settings] = {
 }
 # If a write times out that may have been stored, librdkafka sends the following ones again under a
 # new producer epoch, which may duplicate them. The same happens if it gives up a request
-# (`raftlog docs client-pitfalls`). So these timeouts are longer than any fault.
+# (`raftlog docs clients`). So these timeouts are longer than any fault.
 IDEMPOTENT_PRODUCERS: Final[Settings] = {
     "message.timeout.ms": 120_000,
     "request.timeout.ms": 60_000,

@@ -338,7 +338,7 @@ def with_metadata(kept: Mapping[str, str], settings: Settings, image: MetadataIm
         return result
     result.notes.append(
         f"raftlog also keeps a backup of the whole cluster in {settings.archive_url}: "
-        "see `raftlog docs archive`"
+        "see `raftlog docs backup`"
     )
     if (count := _partition_count(image)) is None:
         return result

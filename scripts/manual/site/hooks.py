@@ -1,9 +1,8 @@
-"""Hooks for MkDocs: the navigation from index.md, redirects, and tables that fit the screen."""
+"""Hooks for MkDocs: the navigation from index.md, and tables that fit the screen."""
 
 from __future__ import annotations
 
 import itertools
-import json
 import re
 from pathlib import Path
 from typing import Any
@@ -15,11 +14,6 @@ COLUMN_HEADING = re.compile(r"<th\b[^>]*>(.*?)</th>")
 CODE = re.compile(r"<code>.*?</code>")
 TAG = re.compile(r"<[^>]*>")
 PHONE_COLUMNS_MAX = 2
-REDIRECT = """<!doctype html>
-<title>This page has moved</title>
-<meta http-equiv="refresh" content="0; url={url}">
-<a href="{url}">This page has moved.</a>
-"""
 
 
 def on_files(files: Any, *, config: Any) -> Any:
@@ -47,22 +41,6 @@ def navigation(index: str) -> list[dict[str, Any]]:
             title, path = page.groups()
             entries.append({title: path})
     return sections
-
-
-def on_post_build(*, config: Any) -> None:
-    """Write a redirect at the address of each page that aliases.json replaces."""
-    aliases = json.loads(Path(config.docs_dir, "aliases.json").read_text(encoding="utf-8"))
-    for old, new in aliases.items():
-        folder = Path(config.site_dir, page_url(old))
-        folder.mkdir(parents=True, exist_ok=True)
-        # The address is relative, so that the site also works under a path.
-        url = "../" * page_url(old).count("/") + page_url(new)
-        (folder / "index.html").write_text(REDIRECT.format(url=url), encoding="utf-8")
-
-
-def page_url(link: str) -> str:
-    """Return the address of a link such as `recovering/restore.md#steps`, from the site's root."""
-    return link.removeprefix("index.md").replace(".md", "/")
 
 
 def on_page_content(html: str, **_: Any) -> str:

@@ -7,7 +7,6 @@ site_description: A Kafka cluster that you install with pip
 site_url: !ENV SITE_URL # Only the page for a wrong address needs it: its links are absolute.
 docs_dir: ../../../raftlog/docs
 site_dir: ../../../build/site
-exclude_docs: aliases.json
 hooks: [hooks.py]
 extra_css: [manual.css]
 

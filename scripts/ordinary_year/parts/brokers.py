@@ -76,7 +76,7 @@ def node_is_off_for_a_day(world: World) -> None:
 
 
 def machines_are_replaced(world: World) -> None:
-    """Follow `raftlog docs replace-a-node`. In the end, each replica is a copy of a copy."""
+    """Follow `raftlog docs add-remove-brokers`. In the end, each replica is a copy of a copy."""
     _update_and_compact_stock(world)
     for node in _in_any_order(world):
         with stopped(world, node):
@@ -135,7 +135,7 @@ def compaction_and_scrubs(world: World) -> None:
 
 
 def directory_moves_to_a_new_disk(world: World) -> None:
-    """Follow `raftlog docs several-disks` without `--delete`: merged segments stay in the copy."""
+    """Follow `raftlog docs several-machines` without `--delete`: merged segments stay in the copy."""
     node = _in_any_order(world)[0]
     data = node.directory / DATA_DIRECTORY
     new_disk = node.directory / "new-disk"
@@ -155,7 +155,7 @@ def directory_moves_to_a_new_disk(world: World) -> None:
 
 
 def certificates_and_passwords_are_renewed(world: World) -> None:
-    """Follow `raftlog docs renew-certificates`. No node restarts."""
+    """Follow `raftlog docs tls-and-users`. No node restarts."""
     cluster = world.cluster
     for node in _in_any_order(world):
         _renew_certificate(world, node)

@@ -89,7 +89,7 @@ def edge_shortens_its_retention(world: SitesWorld) -> None:
 
 
 def deleted_topic_is_brought_back(world: SitesWorld) -> None:
-    """Follow `raftlog docs undo-a-mistake`."""
+    """Follow `raftlog docs restore`."""
     office = world.open_office("undo")
     office.take_orders(30)
     world.main.run("raftlog cluster archive")

@@ -134,7 +134,7 @@ def test_the_tour(tree: Path) -> None:
             assert shell("raftlog status", tree).stdout.count(f"  {CODE}") == 3
             for command, shown in [
                 *tour,
-                ("raftlog docs operations", ""),
+                ("raftlog docs tutorial", ""),
                 ("raftlog doctor --ignore disk-space", ""),
             ]:
                 done = shell(command, tree, KAFKA_BOOTSTRAP_SERVERS=ready["bootstrap_servers"])
@@ -178,7 +178,7 @@ def test_the_small_installation_runs_the_example_and_says_what_it_lacks(tree: Pa
         (tree / name).rename(tree / f"{name}.gone")
     shell("pytest test_example.py", tree)
     assert code_of_nodes(tree) == CODE
-    shell("raftlog docs operations", tree)
+    shell("raftlog docs tutorial", tree)
     first, *_, registry = free_ports(5)
     refused = shell(
         f"raftlog up --registry --no-console --base-port {first} --registry-port {registry}",

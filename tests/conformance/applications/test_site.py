@@ -140,7 +140,6 @@ def tree(address: str, tmp_path: Path) -> Path:
     shutil.copy(ROOT / "pyproject.toml", tree)
     docs = tree / "raftlog" / "docs"
     docs.mkdir(parents=True)
-    (docs / "aliases.json").write_text("{}", encoding="utf-8")
     (docs / "index.md").write_text("# Manual\n", encoding="utf-8")
     return tree
 

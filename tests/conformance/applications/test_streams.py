@@ -3,7 +3,7 @@
 Each program is stopped after half of the flights and loses its local state, which it restores from
 its changelog topics. With exactly-once processing the program is killed instead (kill -9), and
 nodes are killed while it works. Flights are sent while Quix Streams starts. Faust would skip some
-of them, also with Apache Kafka (`raftlog docs client-pitfalls`), so the test waits until it is
+of them, also with Apache Kafka (`raftlog docs clients`), so the test waits until it is
 ready.
 The programs need other versions of the Kafka clients, and so their own environment, which
 `scripts/test --all` creates.

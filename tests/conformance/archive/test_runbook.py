@@ -78,7 +78,7 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 @pytest.mark.long
 def test_the_runbook(operator: Operator) -> None:
     operator.follow(read_page("backup", section="back-up-a-cluster"))
-    operator.follow(read_page("undo-a-mistake"))
+    operator.follow(read_page("restore", section="undo-a-mistake-with-a-point-in-time-restore"))
     operator.follow(read_page("restore", section="restore-a-cluster"))
     assert operator.type("raftlog consume orders").split()[:100] == [
         str(number) for number in range(1, 101)

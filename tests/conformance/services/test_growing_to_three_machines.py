@@ -20,7 +20,7 @@ from tests.waiting import WAIT_S, eventually
 
 pytestmark = [pytest.mark.failover, pytest.mark.long]
 
-BEGINNING, THREE_NODES, ONE_NODE, SECURE = read_page("grow-to-three-machines").split("\n## ")
+BEGINNING, THREE_NODES, ONE_NODE, SECURE = read_page("several-machines", section="grow-from-one-machine-to-three").split("\n## ")
 UP = "raftlog up --detach --no-console --dir /srv/shop"
 CLIENT = "raftlog -b north:9092"
 
@@ -90,7 +90,7 @@ def test_one_node_gets_two_more_and_can_then_be_lost(machines: list[Machine]) ->
     north.type(f"{UP} --nodes 1 --host north --insecure")
     north.type(f"{CLIENT} produce orders", "old\n")
     north.type(f"{CLIENT} groups reset-offsets billing --topic orders --to-latest --execute")
-    assert "raftlog docs grow-to-three-machines" in south.attempt(add).stderr
+    assert "raftlog docs several-machines" in south.attempt(add).stderr
 
     north.type(*typed_lines(BEGINNING))
     changes = {"controller.quorum.voters": None, **settings_in(ONE_NODE)}

@@ -438,7 +438,7 @@ class BrokerLifecycle:
                 "has no archive.url"
             )
             raise RegistrationRefused(
-                f"{problem}. Set it; `raftlog docs remove-an-archive` says how to stop "
+                f"{problem}. Set it; `raftlog docs free-archive-space` says how to stop "
                 "using an archive"
             )
 

@@ -189,7 +189,7 @@ def refusal(owner: Link | None, tokens: Collection[Token], cluster_id: str) -> s
     if oldest is not None and owner.generation < oldest.generation:
         return (
             "is from before this cluster's last archive.claim. Connect the later one, "
-            "or keep both: see `raftlog docs reclaim-an-archive`"
+            "or keep both: see `raftlog docs free-archive-space`"
         )
     if oldest is not None and (owner.generation, owner.number) < (oldest.generation, oldest.number):
         return (

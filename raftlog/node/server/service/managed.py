@@ -102,7 +102,7 @@ class ManagedNode:
             return
         self._phase = f"waiting for free space or inodes in {directory}"
         self._notify(STATUS=self.state())
-        reason = f"{self._phase} ({problem}); see `raftlog docs full-disk`"
+        reason = f"{self._phase} ({problem}); see `raftlog docs failed-disk`"
         self.options.on_wait(reason)
         logger.warning("%s", reason)
         while why_no_room(directory):  # noqa: ASYNC110 - no event tells of free space

@@ -3,7 +3,7 @@
 A segment is intact if each batch matches its CRC, does not overlap the previous one, and has the
 leader epoch that the log knows for its offsets. Its size, end and gaps must match its seal.
 Without a seal, gaps between batches are accepted, and a gap at the end is accepted only if Apache
-Kafka can have left it. `raftlog docs damage-reference` states the fault model.
+Kafka can have left it. `raftlog docs recovery-reference` states the fault model.
 
 A segment that is not intact is first closed to readers, and then replaced as a whole. It is never
 patched in place.

@@ -29,7 +29,7 @@ from .disks import URGENT_S, disks_of
 Reports: TypeAlias = Mapping[int, ArchiveReport]
 
 FORESEEN_S_MAX: Final = 30 * 86_400  # A disk that lasts longer is no finding.
-MANUAL: Final = Fix("raftlog docs archive", "has the details")
+MANUAL: Final = Fix("raftlog docs backup", "has the details")
 
 
 class _Advice(NamedTuple):

@@ -59,7 +59,7 @@ def dead_letter_notes(facts: Facts) -> Iterator[str]:
     for queue in facts.queues or ():
         is_undecided = queue.wants_letters and not queue.configs.get(TOPIC_NAME)
         if is_undecided and (loss := _jobs_without_letters(facts, queue)):
-            yield f"{loss.text}; `raftlog docs dead-letters` shows how to keep such jobs"
+            yield f"{loss.text}; `raftlog docs work-queues` shows how to keep such jobs"
 
 
 def _jobs_without_letters(facts: Facts, queue: Queue) -> Finding | None:
@@ -75,7 +75,7 @@ def _jobs_without_letters(facts: Facts, queue: Queue) -> Finding | None:
         Cause.LETTERS_MISSING,
         f"group {queue.group} has given up {jobs} without a dead letter",
         f"The last was at {iso_time(last.lost_at_ms)}: {why}. They can't be retried.",
-        Fix("raftlog docs dead-letters", "shows how to set up dead letters, or to opt out"),
+        Fix("raftlog docs work-queues", "shows how to set up dead letters, or to opt out"),
         records=count,
     )
 

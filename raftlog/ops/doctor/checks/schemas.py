@@ -43,7 +43,7 @@ def check_schema_access(facts: Facts) -> Iterator[Finding]:
             (
                 Fix(
                     shell_command("raftlog", "configs", "set", "broker", "default", f"{ACLS}=true"),
-                    "see `raftlog docs secure-the-registry` first",
+                    "see `raftlog docs registry` first",
                 ),
             ),
             (SCHEMAS_TOPIC,),

@@ -280,7 +280,7 @@ def _check_voters_in_reach(voters: Mapping[int, str], hosts: Sequence[str]) -> N
         raise ClientError(
             f"the controllers listen on {', '.join(voters.values())}, which this machine can't "
             "reach: give them their machine's address in listeners and controller.quorum.voters, "
-            "and restart them; see `raftlog docs grow-to-three-machines`"
+            "and restart them; see `raftlog docs several-machines`"
         )
 
 

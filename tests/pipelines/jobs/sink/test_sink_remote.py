@@ -30,7 +30,7 @@ from tests.pipelines.jobs.sink.rest_catalog import rest_catalog
 from tests.pipelines.jobs.sink.sink_runs import before_commit, numbered
 from tests.pipelines.tables.lakes import Lake
 
-PAGE = read_page("sink-to-s3")
+PAGE = read_page("sink", section="write-a-sinks-table-to-s3")
 
 
 class Example(NamedTuple):

@@ -176,7 +176,7 @@ class FullDisks:
             self._allowed_bytes[directory] = int(FOLLOWER_SHARE * margin_bytes)
             logger.warning(
                 "log directory %s has only %s free: producers are refused until it has %s; "
-                "see `raftlog docs full-disk`",
+                "see `raftlog docs failed-disk`",
                 directory.path,
                 size_text(free_bytes),
                 size_text(resume_bytes),
@@ -186,7 +186,7 @@ class FullDisks:
             self._allowed_bytes[directory] = 0
             logger.warning(
                 "log directory %s is out of space, inodes or quota (%s): producers are refused "
-                "until it has room; see `raftlog docs full-disk`",
+                "until it has room; see `raftlog docs failed-disk`",
                 directory.path,
                 directory.room.refusal,
             )
