@@ -153,10 +153,7 @@ class ReplacedLogs(TypedDict):
 
 
 class Version(TypedDict):
-    """The first frame of the connecting voter, if the other voter has sent its version.
-
-    See peers/handshake.py.
-    """
+    """The first frame of the connecting voter. See peers/handshake.py."""
 
     type: Literal["version"]
     version: int

@@ -3,14 +3,7 @@
 A frame has the generation of the connection, a sequence number, the kind of the message and its
 fields. `FrameReceiver` uses the numbers to notice lost, repeated and reordered frames.
 
-Voters of different releases work together. Each connection has a version, the lower one of its two
-ends, and carries only what this version has:
-
-0  all messages up to `confirmed`
-1  also `pre_vote`, `pre_vote_answer`, `entry_part` and `part_received`
-2  also `member`, and entries that change the voters
-3  also `recovered`
-4  also `replaced`
+Two voters exchange the version of their messages when they connect; see peers/handshake.py.
 """
 
 from __future__ import annotations
@@ -37,11 +30,7 @@ ENTRY_INDEX: Final = 1
 ENTRY_TERM: Final = 2
 
 VERSION: Final = 4  # The highest version that this release has.
-VERSION_PRE_VOTE: Final = 1
-VERSION_ENTRY_PARTS: Final = 1
-VERSION_VOTERS: Final = 2
-VERSION_RECOVERY: Final = 3
-VERSION_REPLACED: Final = 4
+VERSION_MIN: Final = 4  # A voter with a lower version is refused.
 
 ENTRY_BYTES_MAX: Final = 8 * 1024 * 1024  # Larger proposals are refused.
 APPEND_BYTES_MAX: Final = 1024 * 1024  # The entries in one message. A single entry may be larger.

@@ -528,7 +528,7 @@ class Quorum:
     def describe_others(self) -> Sequence[VoterProgress]:
         """Return the progress of the connected controllers that are not voters."""
         return self._voter.describe(
-            self._voter.raft.connected.keys() - self._voter.journal.voters.in_force.ids
+            self._voter.raft.connected - self._voter.journal.voters.in_force.ids
         )
 
     # --- voters -----------------------------------------------------------------------------------
@@ -604,7 +604,7 @@ class Quorum:
     def write_voters(self) -> None:
         """Write the voters of the settings to a new log.
 
-        They stay in the settings if one of the controllers has an older release.
+        They stay in the settings if one of the controllers is not connected.
         """
 
         def write() -> None:
@@ -761,12 +761,12 @@ class Quorum:
                 )
             )
 
-    def link_opened(self, peer: NodeId, *, version: int) -> None:
+    def link_opened(self, peer: NodeId) -> None:
         def opened() -> None:
             # An empty log is really new if no other voter knows an earlier directory of this node.
             if self._has_met_all and not self._identity.has_lost_log:
                 self._voter.engine.recovery.end()
-            self._voter.connected(peer, hasten_s=self._short_delay_s(), version=version)
+            self._voter.connected(peer, hasten_s=self._short_delay_s())
             self._turn_soon()
 
         self._use_voter(opened)

@@ -64,17 +64,14 @@ class VoterProgress(Struct, frozen=True):
 
 
 class MetadataLogStatus(Struct, frozen=True):
-    """What a controller says about its metadata log.
-
-    `end_offset` is -1 if the controller runs an older release that does not report it.
-    """
+    """What a controller says about its metadata log."""
 
     node_id: NodeId
-    leader_id: NodeId = NO_NODE
-    epoch: LeaderEpoch = 0  # The epoch of the last entry.
-    end_offset: Offset = -1
+    leader_id: NodeId
+    epoch: LeaderEpoch  # The epoch of the last entry.
+    end_offset: Offset
     # This is also true for an empty log, unless its cluster has certainly never worked.
-    has_lost_log: bool = False
+    has_lost_log: bool
 
 
 class StateMachine(Protocol):

@@ -31,7 +31,7 @@ from raftlog.node.quorum.engine.raft_state import RaftState, Timing
 from raftlog.node.quorum.membership.members import Members
 from raftlog.node.quorum.membership.voter_changes import VoterChanges
 from raftlog.node.quorum.message_types import Message
-from raftlog.node.quorum.messages import ENTRY_BYTES_MAX, VERSION, Sizes
+from raftlog.node.quorum.messages import ENTRY_BYTES_MAX, Sizes
 from raftlog.node.quorum.own_snapshots import OwnSnapshots
 from raftlog.node.quorum.repair.lineage import keep_copy
 from raftlog.node.quorum.repair.outdated import Outdated
@@ -181,16 +181,16 @@ class Voter:
 
     # --- connections and messages -----------------------------------------------------------------
 
-    def connected(self, peer: NodeId, *, hasten_s: float | None, version: int = VERSION) -> None:
-        """Handle a new connection. `version` is the version of its messages.
+    def connected(self, peer: NodeId, *, hasten_s: float | None) -> None:
+        """Handle a new connection.
 
         If all voters are connected and there is no leader, an election starts within `hasten_s`.
         """
         self._transfers.forget(peer)
-        self.engine.connect(peer, version=version)
+        self.engine.connect(peer)
         self._outdated.connected(peer)
         self.members.tell(peer)
-        is_complete = self.raft.connected.keys() >= self.raft.other_voters
+        is_complete = self.raft.connected >= self.raft.other_voters
         if is_complete and hasten_s is not None and not self.raft.has_heard_of_leader:
             self.raft.hasten_election(delay_s=hasten_s)
 

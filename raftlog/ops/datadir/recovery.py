@@ -452,7 +452,7 @@ def _merged(
                 answer.node_id,
                 place,
                 answer.epoch,
-                answer.end_offset if answer.end_offset >= 0 else None,
+                answer.end_offset,
                 may_vote,
             )
     found |= {
@@ -470,12 +470,6 @@ def _check_is_most_complete(
 ) -> None:
     """Raise RecoveryRefused unless the node is a controller with the most complete known log."""
     node_id = node.settings.node_id
-    for answer in answers.values():
-        if isinstance(answer, MetadataLogStatus) and answer.end_offset < 0:
-            raise RecoveryRefused(
-                f"node {answer.node_id} runs an older release, "
-                "which does not tell how far its log goes: upgrade it or stop it"
-            )
     best = max(
         (each for each in found if each.end_offset),
         key=lambda each: (each.epoch, each.end_offset),

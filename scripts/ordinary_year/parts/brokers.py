@@ -135,7 +135,7 @@ def compaction_and_scrubs(world: World) -> None:
 
 
 def directory_moves_to_a_new_disk(world: World) -> None:
-    """Follow `raftlog docs several-machines` without `--delete`: merged segments stay in the copy."""
+    """Follow `raftlog docs several-machines` without `--delete`: the copy keeps merged segments."""
     node = _in_any_order(world)[0]
     data = node.directory / DATA_DIRECTORY
     new_disk = node.directory / "new-disk"

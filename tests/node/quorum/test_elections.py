@@ -72,22 +72,6 @@ def test_a_voter_in_a_later_term_joins_again() -> None:
     assert terms(bench) == {10}
 
 
-@pytest.mark.parametrize("old", [(1, 2), (1,)], ids=["two-old-voters", "one-old-voter"])
-def test_voters_of_the_first_release_are_not_asked(old: tuple[int, ...]) -> None:
-    """They would close the connection. With them there are elections as in their release."""
-    bench = led()
-    bench.now_s += 0.6
-    for peer in old:
-        bench.voters[3].disconnected(peer, hasten_s=None)
-        bench.voters[3].connected(peer, hasten_s=None, version=0)
-    ask(bench, 3)
-    assert {sent.receiver for sent in bench.sent if sent.message["type"] == "pre_vote"}.isdisjoint(
-        old
-    )
-    bench.run()
-    assert bench.voters[3].raft.is_leader
-
-
 def test_a_late_answer_does_not_start_an_election() -> None:
     """Meanwhile the voter has heard a leader."""
     bench = led()

@@ -99,19 +99,3 @@ def test_a_large_entry_reaches_a_voter_behind_a_slow_link(is_alone: bool) -> Non
     assert bench.voters[1].raft.is_leader
     assert bench.voters[1].raft.term == bench.voters[3].raft.term == 1
     assert len(answers) == 2
-
-
-def test_a_voter_of_the_first_release_gets_whole_entries() -> None:
-    bench = Bench(3)
-    bench.elect(1)
-    bench.run()
-    bench.voters[1].disconnected(3, hasten_s=None)
-    bench.voters[1].connected(3, hasten_s=None, version=0)
-    bench.propose(1, b"x" * 1_000_000)
-    kinds = {sent.message["type"] for sent in bench.sent if sent.receiver == 3}
-    bench.run()
-    assert kinds == {"append_entries"}
-    assert len(bench.values[2].records) == 1
-    bench.heartbeat(1)
-    bench.run()
-    assert bench.values[3].records == bench.values[2].records

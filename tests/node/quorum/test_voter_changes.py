@@ -147,7 +147,6 @@ def test_the_voters_of_the_settings_are_converted_only_if_all_controllers_can_re
         with pytest.raises(UnsupportedVersion, match="feature is 0"):
             answer(bench.voters[1].changes)
     bench.voters[1].disconnected(3, hasten_s=None)
-    bench.voters[1].connected(3, hasten_s=None, version=1)
     with pytest.raises(InvalidUpdateVersion, match="These are not: 3"):
         bench.voters[1].changes.converted()
 

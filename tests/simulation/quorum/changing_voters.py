@@ -43,7 +43,7 @@ class ChangingVoters(History):
 
     def __init__(self, seed: int, *, guards: Guards | None = None) -> None:
         rng = random.Random(seed)
-        conditions = replace(draw_conditions(rng, NODES), first_version_voters=0)
+        conditions = draw_conditions(rng, NODES)
         super().__init__(seed, guards=guards, conditions=conditions)
         self.first_voters = frozenset(rng.sample(sorted(self.nodes), rng.choice((1, 2, 3, 3))))
         self.changed = 0

@@ -43,7 +43,6 @@ class Conditions:
     dial_error: float  # Probability that an attempt to connect fails with an unexpected error.
     latency_ms_max: float
     slow_bytes_per_s: float | None  # The bandwidth of the links to the first voter.
-    first_version_voters: int  # So many voters are of the first release.
     proposals_per_s: float
     large_entry: float  # Probability that a proposal is large.
     sizes: Sizes
@@ -80,7 +79,6 @@ def draw_conditions(rng: random.Random, voters: int | None) -> Conditions:
         identity_error=0 if calm else later.choice((0.0, 0.3)),
         large_entry=later.choice((0.0, 0.0, 0.02)) if sizes.chunk_bytes > LARGE_BYTES else 0.0,
         slow_bytes_per_s=later.choice((None, None, 10_000, 50_000, 200_000)),
-        first_version_voters=later.choice((0, 0, 0, 1, voters // 2, voters - 1)),
     )
 
 
@@ -115,7 +113,6 @@ def slow_link(rng: random.Random) -> Conditions:
         voters=voters,
         sizes=Sizes(snapshot_bytes=15_000, segment_bytes=5000),
         latency_ms_max=rng.choice((2, 10)),
-        first_version_voters=0,
         large_entry=0.01,
     )
 

@@ -43,8 +43,7 @@ class Network:
             self._world.later(self._rng.uniform(0.02, 0.1), lambda: self.connect(a, b))
             return
         generation = self._rng.getrandbits(62)
-        version = self._shake_hands(first, second, generation)
-        if version is None:
+        if not self._shake_hands(first, second, generation):
             self._world.later(self._rng.uniform(0.02, 0.1), lambda: self.connect(a, b))
             return
         for node, peer in ((first, b), (second, a)):
@@ -61,13 +60,13 @@ class Network:
             self._world.guarded(
                 node,
                 lambda node=node, voter=voter, peer=peer, hasten_s=hasten_s: self._opened(
-                    node, voter, peer, hasten_s, version
+                    node, voter, peer, hasten_s
                 ),
             )
             self._world.turn_soon(node)
 
     def _opened(
-        self, node: Any, voter: Voter, peer: int, hasten_s: float | None, version: int
+        self, node: Any, voter: Voter, peer: int, hasten_s: float | None
     ) -> None:
         assert node.identity is not None
         if (
@@ -76,10 +75,10 @@ class Network:
         ):
             voter.engine.recovery.end()
             node.is_returning = node.is_returning and node.was_known
-        voter.connected(peer, hasten_s=hasten_s, version=version)
+        voter.connected(peer, hasten_s=hasten_s)
 
-    def _shake_hands(self, first: Any, second: Any, generation: int) -> int | None:
-        """Return the version of the connection, or None if the attempt fails."""
+    def _shake_hands(self, first: Any, second: Any, generation: int) -> bool:
+        """Return False if the attempt fails."""
         lower, higher = sorted((first, second), key=lambda node: node.node_id)
         for accepting, dialling in ((lower, higher), (higher, lower)):
             assert dialling.voter is not None
@@ -87,22 +86,22 @@ class Network:
             if accepting.node_id in known or not known:
                 break  # Without voters, it tries the addresses in its settings.
         else:
-            return None
+            return False
         assert accepting.handshake is not None
         assert dialling.handshake is not None
         if not self._world.is_healing and self._rng.random() < self._world.conditions.dial_error:
-            return None
+            return False
         try:
             hello = dialling.handshake.hello(accepting.node_id, generation)
             accepting.handshake.check_hello(hello)
             _, welcome = accepting.handshake.admit(hello, is_connected=False)
-            version = dialling.handshake.check_welcome(accepting.node_id, welcome)
+            dialling.handshake.check_welcome(accepting.node_id, welcome)
         except (PeerUnreachable, VoterRefused, DiskError):
-            return None
+            return False
         except PowerLoss:
             self._world.crash(self._rng.choice((accepting, dialling)))
-            return None
-        return min(version, accepting.version, dialling.version)
+            return False
+        return True
 
     def lose(self, a: int, b: int) -> None:
         """Close a connection. Each end notices at its own time, then the nodes connect again."""

@@ -23,7 +23,6 @@ from raftlog.node.quorum.disk.journal import Journal
 from raftlog.node.quorum.engine.guards import Guards
 from raftlog.node.quorum.engine.raft_state import Timing
 from raftlog.node.quorum.membership import identity
-from raftlog.node.quorum.messages import VERSION
 from raftlog.node.quorum.peers.handshake import Handshake
 from raftlog.node.quorum.repair.healing import Healing
 from raftlog.node.quorum.voter import Voter
@@ -60,7 +59,6 @@ class Node:
     is_storing_return: bool = False  # It has caught up again, and a crash may interrupt the write.
     is_damaged: bool = False  # A file was damaged, and may not be repaired yet.
     is_full: bool = False  # Its disk takes no data.
-    version: int = VERSION
     identity: identity.VoterIdentity | None = None
     handshake: Handshake | None = None
     peers: dict[int, ConnectionEnd] = field(default_factory=dict)
@@ -86,8 +84,6 @@ class World:
         self.faults = Faults(self)
         for node in self.nodes.values():
             self._use_disk(node, MemoryFiles())
-        for node_id in self.rng.sample(sorted(self.nodes), conditions.first_version_voters):
-            self.nodes[node_id].version = 0
 
     # --- time -------------------------------------------------------------------------------------
 

@@ -19,7 +19,6 @@ from raftlog.node.quorum.message_types import (
     RequestVote,
     RequestVoteResponse,
 )
-from raftlog.node.quorum.messages import VERSION_PRE_VOTE
 
 # A voter refuses a pre-vote if it has heard from the leader within this many heartbeat intervals.
 LEADER_SILENT_HEARTBEATS: Final = 4
@@ -57,17 +56,14 @@ class Elections:
         """If an election is due, delay it until a majority has granted a pre-vote.
 
         Otherwise a voter that can't win, or can't hear the leader, would depose it again and again.
-        A connected voter of an older release can't be asked. It counts as a supporter, so that
-        there is a leader while a cluster is upgraded.
         """
         state = self._state
         if state.is_leader or not state.connected or state.election_deadline_s >= state.now_s():
             return
         asked = []
         if not self._has_majority():
-            voters = state.journal.voters.in_force.ids.intersection(state.connected)
-            asked = [peer for peer in sorted(voters) if state.connected[peer] >= VERSION_PRE_VOTE]
-            self._supporters = {state.node_id, *voters.difference(asked)}
+            asked = sorted(state.journal.voters.in_force.ids & state.connected)
+            self._supporters = {state.node_id}
         if self._has_majority():
             self._supporters = None
             return  # The engine starts the election now.

@@ -21,7 +21,7 @@ from raftlog.node.quorum.engine.raft_state import FOLLOWER, LEADER, RaftState
 from raftlog.node.quorum.engine.replicator import Replicator
 from raftlog.node.quorum.engine.voter_recovery import VoterRecovery
 from raftlog.node.quorum.message_types import Entry, Message
-from raftlog.node.quorum.messages import VERSION, MalformedMessage
+from raftlog.node.quorum.messages import MalformedMessage
 from raftlog.node.quorum.states import Snapshot
 
 # pysyncobj knows further messages, such as forwarded commands, which raftlog never sends.
@@ -108,12 +108,12 @@ class RaftEngine:
         """
         self._syncobj._applyCommand(command, answered)
 
-    def connect(self, peer: NodeId, *, version: int = VERSION) -> None:
-        """Handle a new connection. `version` is the version of its messages."""
+    def connect(self, peer: NodeId) -> None:
+        """Handle a new connection."""
         if not self._state.connected:
             self._elections.postpone_after_pause()
         self.replicator.forget(peer)
-        self._state.connect(peer, version)
+        self._state.connect(peer)
 
     def disconnect(self, peer: NodeId) -> None:
         self.recovery.disconnected(peer)

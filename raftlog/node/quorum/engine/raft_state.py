@@ -78,8 +78,7 @@ class RaftState:
         self.now_s = now_s
         self.timing = timing
         self.guards = guards
-        # The connected nodes, each with the message version of its connection.
-        self.connected: dict[NodeId, int] = {}
+        self.connected: set[NodeId] = set()
         self.last_heard_s: dict[NodeId, float] = {}
         self._rng = rng
         self._voters = journal.voters
@@ -249,8 +248,8 @@ class RaftState:
 
     # --- connections and messages -----------------------------------------------------------------
 
-    def connect(self, peer: NodeId, version: int) -> None:
-        self.connected[peer] = version
+    def connect(self, peer: NodeId) -> None:
+        self.connected.add(peer)
         self._syncobj._SyncObj__connectedNodes.add(self._node(peer))
         self._use_voters()
         # The node must acknowledge its entries again, because it may have lost its log.
@@ -260,7 +259,7 @@ class RaftState:
 
     def disconnect(self, peer: NodeId) -> None:
         """The connection was closed. Messages that were not sent are dropped."""
-        self.connected.pop(peer, None)
+        self.connected.discard(peer)
         self._outbox = [(to, message) for to, message in self._outbox if to != peer]
         self._syncobj._SyncObj__connectedNodes.discard(self._nodes[peer])
 

@@ -27,7 +27,6 @@ from raftlog.node.quorum.messages import (
     ENTRIES_PER_MESSAGE_MAX,
     ENTRY_COMMAND,
     ENTRY_INDEX,
-    VERSION_ENTRY_PARTS,
 )
 
 # Entries and snapshots may delay a heartbeat by this many of its intervals.
@@ -216,16 +215,9 @@ class Replicator:
         self._state.responded(peer)
 
     def _needs_parts(self, peer: NodeId, index: int) -> bool:
-        """True if an entry is too large for one message to this node.
-
-        A node of an older release accepts only whole entries.
-        """
+        """True if an entry is too large for one message to this node."""
         position = index - self._journal.first_index
-        if (
-            not self._is_paced
-            or position >= len(self._journal.entries)
-            or self._state.connected[peer] < VERSION_ENTRY_PARTS
-        ):
+        if not self._is_paced or position >= len(self._journal.entries):
             return False
         command = self._journal.entries[position][ENTRY_COMMAND]
         return len(command) > self._paces[peer].window_bytes

@@ -12,7 +12,7 @@ from raftlog.base.ids import NO_NODE, NodeId
 from raftlog.node.quorum.engine.raft_state import RaftState
 from raftlog.node.quorum.engine.voter_recovery import VoterRecovery
 from raftlog.node.quorum.message_types import MemberReport
-from raftlog.node.quorum.messages import VERSION_VOTERS, MalformedMessage
+from raftlog.node.quorum.messages import MalformedMessage
 from raftlog.node.quorum.voter_set import Member, VoterSet, decode_members, encode_members
 
 
@@ -82,9 +82,7 @@ class Members:
                 self.tell(peer)
 
     def tell(self, peer: NodeId) -> None:
-        """Tell a node who this node is, and who the voters are. Older releases are skipped."""
-        if self._raft.connected[peer] < VERSION_VOTERS:
-            return
+        """Tell a node who this node is, and who the voters are."""
         own = self.own
         history = self._raft.journal.voters
         voters = history.in_force

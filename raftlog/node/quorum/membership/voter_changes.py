@@ -222,7 +222,7 @@ class VoterChanges:
     def _checked(self, voters: VoterSet) -> VoterSet:
         """Return `voters`. Raises InvalidRequest unless a majority of them is replicating."""
         raft = self._raft
-        counted = raft.connected.keys() - self._members.returning
+        counted = raft.connected - self._members.returning
         live = {raft.node_id, *(peer for peer in counted if raft.match_index(peer) > 0)}
         if not voters.is_majority(live):
             silent = ", ".join(map(str, sorted(voters.ids - live)))

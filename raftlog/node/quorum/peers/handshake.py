@@ -3,19 +3,16 @@
 The connecting voter sends a hello, and the accepting voter sends a welcome. Both messages have
 directory ids, so a voter learns that it has lost its log before any Raft message is exchanged.
 
-The voters also agree on a message version, see messages.py. A release of version 0 sends no
-version, ignores extra bytes in a welcome, and refuses a hello with extra bytes. So the hello can't
-carry a version. The welcome has the version of the accepting voter. Only if it is there does the
-connecting voter send its own version, in its first frame.
+The voters also exchange the version of their messages. The welcome has the version of the accepting
+voter, and the connecting voter sends its own in its first frame. A voter refuses a version below
+VERSION_MIN. It accepts a higher one than its own, because the newer voter must adapt.
 
 A hello that is addressed to no node is a status request, called a question. The answer says which
-controller is there, and where its log ends. Older releases refuse it, and name their id in the
-reason.
+controller is there, and where its log ends.
 """
 
 from __future__ import annotations
 
-import re
 import struct
 import uuid
 from collections.abc import Callable
@@ -30,7 +27,7 @@ from raftlog.node.network.peers import PeerConnection, PeerUnreachable
 from raftlog.node.quorum.membership.identity import VoterIdentity
 from raftlog.node.quorum.membership.missing import OTHER_CLUSTER
 from raftlog.node.quorum.message_types import Message
-from raftlog.node.quorum.messages import VERSION
+from raftlog.node.quorum.messages import VERSION, VERSION_MIN
 from raftlog.node.quorum.states import MetadataLogStatus
 from raftlog.node.quorum.voter_set import VoterSet
 
@@ -49,10 +46,9 @@ _REFUSED: Final = 1
 _NOT_READY: Final = 2
 _LOG_LOST: Final = 3  # The connecting voter has lost its log and does not know it.
 _ANSWERED: Final = 4  # The answer to a question. The fields of MetadataLogStatus follow.
-# The directory of the connecting voter was replaced. Older releases treat this as a plain refusal.
+# The directory of the connecting voter was replaced.
 _REPLACED: Final = 5
 _LOG_STATUS: Final = struct.Struct(">iiiq?")
-_OTHER_NODE: Final = re.compile(r"at the address of node (\d+)$")
 
 
 class VoterRefused(RaftlogError):
@@ -191,8 +187,8 @@ class Handshake:
     def _welcome(self, status: int) -> bytes:
         return WELCOME.pack(status, self._identity.own.bytes, self._has_new_log)
 
-    def check_welcome(self, peer: NodeId, welcome: bytes) -> int:
-        """Return the version of the connection.
+    def check_welcome(self, peer: NodeId, welcome: bytes) -> None:
+        """Check that the other voter has accepted the connection, and that this one may use it.
 
         Raises PeerUnreachable to try again; VoterRefused; StorageError.
         """
@@ -210,12 +206,9 @@ class Handshake:
             raise PeerUnreachable(reason)  # The next attempt says that the log was lost.
         if status != _ACCEPTED:
             raise VoterRefused(f"node {peer} refuses the connection: {reason}")
+        _check_version(peer, _VERSION.unpack_from(rest)[0] if len(rest) >= _VERSION.size else 0)
         if not self._identity.admit(peer, uuid.UUID(bytes=log_id), has_lost_log=has_lost_log):
             raise PeerUnreachable(f"node {peer} has lost its log")
-        if len(rest) < _VERSION.size:
-            return 0
-        version: int = _VERSION.unpack_from(rest)[0]
-        return min(version, VERSION)
 
     @property
     def _has_new_log(self) -> bool:
@@ -259,10 +252,6 @@ async def ask_log_status(
     if status == _ANSWERED and len(rest) >= _LOG_STATUS.size:
         return MetadataLogStatus(*_LOG_STATUS.unpack_from(rest))
     reason = rest.decode(errors="replace")
-    # An older release refuses the question, but names its id in the reason.
-    found = _OTHER_NODE.search(reason)
-    if found:
-        return MetadataLogStatus(int(found.group(1)))
     error_type = PeerUnreachable if status == _NOT_READY else VoterRefused
     raise error_type(f"{connection.peer}: {reason}")
 
@@ -273,11 +262,14 @@ def is_question(hello: bytes) -> bool:
     return bool(wanted == NO_NODE)
 
 
-def first_message(version: int) -> Message:
-    """Return the first message of the connecting voter on a connection of this version."""
-    return {"type": "version", "version": VERSION} if version > 0 else {"type": "keepalive"}
+def check_first_message(peer: NodeId, message: Message) -> None:
+    """Check the version that the connecting voter sends first. Raises VoterRefused."""
+    _check_version(peer, message["version"] if message["type"] == "version" else 0)
 
 
-def version_in(message: Message) -> int:
-    """Return the version of a connection from its first message."""
-    return min(message["version"], VERSION) if message["type"] == "version" else 0
+def _check_version(peer: NodeId, version: int) -> None:
+    if version < VERSION_MIN:
+        raise VoterRefused(
+            f"node {peer} runs a release that is too old for a rolling upgrade: "
+            "stop all nodes, upgrade them, and start them again"
+        )

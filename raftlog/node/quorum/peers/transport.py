@@ -36,8 +36,7 @@ from raftlog.node.quorum.membership.identity import VoterIdentity
 from raftlog.node.quorum.message_types import Message
 from raftlog.node.quorum.messages import (
     FRAME_BYTES_MAX,
-    VERSION_REPLACED,
-    VERSION_VOTERS,
+    VERSION,
     FrameReceiver,
     FrameSender,
     MalformedMessage,
@@ -51,9 +50,8 @@ from raftlog.node.quorum.peers.handshake import (
     Replaced,
     VoterRefused,
     ask_log_status,
-    first_message,
+    check_first_message,
     is_question,
-    version_in,
 )
 from raftlog.node.quorum.states import MetadataLogStatus
 from raftlog.node.quorum.voter_set import Address, Member, VoterSet
@@ -70,10 +68,6 @@ SILENCE_MS_MAX: Final = 4000  # A connection without any frame for this time is 
 REFUSED_REASONS_MAX: Final = 100  # Each reason is logged once. This many are remembered.
 
 CLIENT_ID_PREFIX: Final = "raft-"
-TOO_OLD: Final = (
-    "has an older release, which can't read the voters in the metadata log (kraft.version 1); "
-    "upgrade it"
-)
 _CORRELATION_ID: Final = struct.Struct(">i")
 _LOG_ID: Final = struct.Struct("16s")
 
@@ -104,8 +98,8 @@ class LinksOwner(Protocol):
     def replaced(self, sign: str) -> None:
         """Stop this voter, because its directory was replaced. `sign` says who reported that."""
 
-    def link_opened(self, peer: NodeId, *, version: int) -> None:
-        """Handle a new connection. `version` is the highest message version that both have."""
+    def link_opened(self, peer: NodeId) -> None:
+        """Handle a new connection."""
 
     def link_closed(self, peer: NodeId) -> None: ...
 
@@ -122,7 +116,6 @@ class _Link:
         self.receiver = FrameReceiver(generation, in_order=in_order)
         self.send: Send
         self.abort: Callable[[], None]
-        self.version = 0
         self.told_replaced: tuple[uuid.UUID, ...] = ()
         self.lost = asyncio.Event()
         self.sent_s = self.received_s = asyncio.get_running_loop().time()
@@ -375,9 +368,7 @@ class Links:
             )
             if len(welcome) < WELCOME.size:
                 raise PeerUnreachable(f"node {peer} is not a controller of this cluster")
-            version = self._handshake.check_welcome(peer, bytes(welcome))
-            if not self._is_usable(version):
-                raise VoterRefused(f"node {peer} {TOO_OLD}")
+            self._handshake.check_welcome(peer, bytes(welcome))
         except BaseException:
             connection.close()
             raise
@@ -386,8 +377,8 @@ class Links:
         link.send = connection.upgrade(
             lambda frame: self._take(link, frame), lambda: self._lose(link)
         )
-        link.send([link.sender.encode(first_message(version))])
-        self._open(link, version)
+        link.send([link.sender.encode({"type": "version", "version": VERSION})])
+        self._open(link)
         return link
 
     # --- accepting --------------------------------------------------------------------------------
@@ -428,7 +419,7 @@ class Links:
 
     # --- open connections, on both sides ----------------------------------------------------------
 
-    def _open(self, link: _Link, version: int) -> None:
+    def _open(self, link: _Link) -> None:
         """Begin to use a connection. It replaces an earlier connection to the same node."""
         old = self._links.pop(link.peer, None)
         if old is not None:
@@ -438,9 +429,8 @@ class Links:
         self._links[link.peer] = link
         self._problems.pop(link.peer, None)
         _log.debug("connected to the controller on node %d", link.peer)
-        link.version = version
         self._tell_replaced()
-        self._owner.link_opened(link.peer, version=version)
+        self._owner.link_opened(link.peer)
 
     def _tell_replaced(self) -> None:
         """Send the ids of replaced directories to the connected nodes that have not got them.
@@ -449,7 +439,7 @@ class Links:
         """
         replaced = self._identity.replaced
         for link in tuple(self._links.values()):
-            if link.version >= VERSION_REPLACED and link.told_replaced != replaced:
+            if link.told_replaced != replaced:
                 link.told_replaced = replaced
                 self.send(
                     link.peer,
@@ -502,11 +492,13 @@ class Links:
         """Handle a message. Raises MalformedMessage."""
         if link in self._half_open:
             self._half_open.pop(link, None)
-            if not self._is_usable(version_in(message)):
-                self._log_refused(f"node {link.peer}", f"it {TOO_OLD}")
+            try:
+                check_first_message(link.peer, message)
+            except VoterRefused as refusal:
+                self._log_refused(f"node {link.peer}", str(refusal))
                 link.abort()
                 return
-            self._open(link, version_in(message))
+            self._open(link)
         if self._links.get(link.peer) is not link:
             return  # This is an old connection.
         link.received_s = asyncio.get_running_loop().time()
@@ -514,10 +506,6 @@ class Links:
             self._learn_replaced(link, message["log_ids"])
         elif message["type"] not in ("keepalive", "version"):
             self._owner.received(link.peer, message)
-
-    def _is_usable(self, version: int) -> bool:
-        """False for a node whose release can't read the voters in the log."""
-        return version >= VERSION_VOTERS or not self._owner.voters.kraft_version
 
     def _lose(self, link: _Link) -> None:
         link.lost.set()

@@ -14,7 +14,6 @@ from raftlog.base.ids import NodeId
 from raftlog.node.quorum.engine.raft_state import RaftState
 from raftlog.node.quorum.engine.voter_recovery import VoterRecovery
 from raftlog.node.quorum.message_types import RecoveredLog
-from raftlog.node.quorum.messages import VERSION_RECOVERY
 from raftlog.node.quorum.repair.lineage import generation_of, lineage_of
 
 _log = logging.getLogger(__name__)
@@ -55,7 +54,7 @@ class Outdated:
 
     def _tell(self, peer: NodeId) -> None:
         end_offset = self._raft.journal.end_offset
-        if generation_of(end_offset) and self._raft.connected[peer] >= VERSION_RECOVERY:
+        if generation_of(end_offset):
             self._raft.send(peer, {"type": "recovered", "end_offset": end_offset})
 
     def on_recovered_log(self, peer: NodeId, message: RecoveredLog) -> None:

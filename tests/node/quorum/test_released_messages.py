@@ -1,7 +1,4 @@
-"""Controllers of the first release, c3a7cdd, and of this one work in one quorum.
-
-The bytes were written by the first release.
-"""
+"""The bytes between controllers stay as the last release expects them. Older ones are refused."""
 
 from __future__ import annotations
 
@@ -13,7 +10,12 @@ import pytest
 from raftlog.node.quorum.membership.identity import VoterIdentity
 from raftlog.node.quorum.message_types import Message
 from raftlog.node.quorum.messages import VERSION, FrameReceiver, FrameSender
-from raftlog.node.quorum.peers.handshake import WELCOME, Handshake, first_message, version_in
+from raftlog.node.quorum.peers.handshake import (
+    WELCOME,
+    Handshake,
+    VoterRefused,
+    check_first_message,
+)
 from raftlog.node.quorum.voter_set import VoterSet
 from raftlog.testing.simulation.memory_files import MemoryFiles
 
@@ -86,6 +88,7 @@ FRAMES: list[tuple[Message, str]] = [
         {"type": "confirmed", "term": 7, "last_index": 43},
         "0000000000000005000000000000000b0a0000000000000007000000000000002b",
     ),
+    ({"type": "version", "version": VERSION}, "0000000000000005000000000000000c0b00000004"),
 ]
 HELLO = bytes.fromhex(
     "00000003000000010000000000000005000000000000000000000000000000030000000000000000"
@@ -106,7 +109,7 @@ def handshake(node_id: int) -> Handshake:
     )
 
 
-def test_all_messages_of_the_first_release_have_the_same_bytes() -> None:
+def test_the_messages_keep_their_bytes() -> None:
     sender = FrameSender(5)
     receiver = FrameReceiver(5)
     for message, frame in FRAMES:
@@ -114,35 +117,37 @@ def test_all_messages_of_the_first_release_have_the_same_bytes() -> None:
         assert receiver.decode(bytes.fromhex(frame)) == message
 
 
-def test_the_first_release_connects() -> None:
+def test_the_hello_and_the_welcome_keep_their_bytes() -> None:
+    assert len(handshake(3).hello(1, 5)) == len(HELLO)
     voter = handshake(1)
     assert voter.check_hello(HELLO) == (3, 5)
     accepted, welcome = voter.admit(HELLO, is_connected=False)
     assert accepted
-    assert WELCOME.unpack_from(welcome)[0] == 0, "the first release reads only this part"
-    assert version_in({"type": "keepalive"}) == 0, "its first frame is a keepalive"
+    assert WELCOME.unpack_from(welcome)[0] == 0
+    assert welcome[WELCOME.size :].hex() == "00000004"
 
 
-def test_connecting_to_the_first_release() -> None:
+@pytest.mark.parametrize("version", [4, 5])
+def test_the_last_release_and_a_later_one_are_accepted(version: int) -> None:
     voter = handshake(3)
-    assert len(voter.hello(1, 5)) == len(HELLO), "the first release refuses a longer hello"
-    version = voter.check_welcome(1, WELCOME_OF_1)
-    assert version == 0
-    assert first_message(version) == {"type": "keepalive"}, "it knows no other first frame"
+    voter.check_welcome(1, WELCOME_OF_1 + version.to_bytes(4))
+    assert voter._identity.known(1) == uuid.UUID(int=1)
+    check_first_message(1, {"type": "version", "version": version})
 
 
-@pytest.mark.parametrize("later", [0, 1], ids="later={}".format)
-def test_two_voters_use_the_lower_version(later: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`later` is how many versions the accepting voter is ahead."""
-    dialling = handshake(3)
-    accepting = handshake(1)
-    monkeypatch.setattr("raftlog.node.quorum.peers.handshake.VERSION", VERSION + later)
-    _, welcome = accepting.admit(dialling.hello(1, 5), is_connected=False)
-    monkeypatch.undo()
-    version = dialling.check_welcome(1, welcome)
-    first = first_message(version)
-    monkeypatch.setattr("raftlog.node.quorum.peers.handshake.VERSION", VERSION + later)
-    assert version == version_in(first) == VERSION
+@pytest.mark.parametrize(
+    ("ending", "first"),
+    [
+        pytest.param(b"", {"type": "keepalive"}, id="no-version"),
+        pytest.param(b"\0\0\0\3", {"type": "version", "version": 3}, id="version-3"),
+    ],
+)
+def test_an_older_release_is_refused(ending: bytes, first: Message) -> None:
+    refusal = "node 1 runs a release that is too old for a rolling upgrade: stop all nodes"
+    with pytest.raises(VoterRefused, match=refusal):
+        handshake(3).check_welcome(1, WELCOME_OF_1 + ending)
+    with pytest.raises(VoterRefused, match=refusal):
+        check_first_message(1, first)
 
 
 def test_the_ids_of_directories_are_exchanged() -> None:
