@@ -27,7 +27,6 @@ CAUGHT_BY = {
     "faulty-follower-rejoins": "hung disk is back in sync",
     "hang-not-told": "hung disk stays in sync",
     "hung-disk-fetches": "hung disk is back in sync",
-    "only-replica-resigns": "only replica resigned",
     "hung-for-ever": "no recovery",
     "full-disk-ignored": "disk overrun",
     "full-disk-follows": "disk overrun",

@@ -68,7 +68,6 @@ from raftlog.node.core.metadata.features import (
     MIRROR_FEATURE,
     PROBES_FEATURE,
     REPAIR_FEATURE,
-    RESIGNS_FEATURE,
     RESTORE_POINTS_FEATURE,
     TIERS_NEW_TOPICS_FEATURE,
     TRANSACTION_VERSION,
@@ -632,7 +631,6 @@ class BrokerRole:
         """Return the features with which this broker registers, with their ranges of levels."""
         names = [
             LOG_REPORTS_FEATURE,
-            RESIGNS_FEATURE,
             REPAIR_FEATURE,
             MIRROR_FEATURE,
         ]

@@ -7,7 +7,7 @@ from unittest import mock
 
 from raftlog.node.broker.replication.disks.fence_requests import FenceRequests
 from raftlog.node.controller import fencing
-from raftlog.node.core.controller import brokers, elections, judge
+from raftlog.node.core.controller import judge
 from raftlog.node.core.controller.judge import Judge
 from raftlog.node.core.controller.patience import Patience
 from raftlog.node.core.replication.disks import DiskProgress
@@ -42,7 +42,7 @@ def hung_for_ever() -> Any:
     return mock.patch.object(judge, "_has_recovered", lambda *_: False)
 
 
-@mutant("an earlier controller is not told of a hang", own_run=UnjudgedHangRun.of_seed)
+@mutant("a controller of Kafka is not told of a hang", own_run=UnjudgedHangRun.of_seed)
 def hang_not_told() -> Any:
     return mock.patch.object(FenceRequests, "is_wanted", lambda *_, **__: False)
 
@@ -55,14 +55,6 @@ def hung_disk_fetches() -> Any:
         return is_wanted
 
     return around(FenceRequests, "is_wanted", wrong)
-
-
-@mutant(
-    "a broker that asks for fencing also loses the partitions that only it has",
-    own_run=UnjudgedHangRun.of_seed,
-)
-def only_replica_resigns() -> Any:
-    return mock.patch.object(brokers, "changes_of_resignation", elections.changes_without)
 
 
 @mutant("one long sync counts as a hang", own_run=SlowDiskRun.of_seed)

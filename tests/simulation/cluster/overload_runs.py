@@ -130,12 +130,28 @@ class HungDiskRun(OverloadRun):
                 for_s=SETTLE_S,
             ):
                 self._report("hung disk is back in sync", f"node {VICTIM}")
-            if self._leaders(ALONE) != alone:
-                self._report("only replica resigned", f"from {alone} to {self._leaders(ALONE)}")
+            self._check_only_replicas(before=alone, after=self._leaders(ALONE))
+
+    def _check_only_replicas(
+        self, *, before: list[tuple[int, int]], after: list[tuple[int, int]]
+    ) -> None:
+        if after != before:
+            self._report("only replica resigned", f"from {before} to {after}")
 
 
 class UnjudgedHangRun(HungDiskRun):
-    """The same under a controller that does not judge disks, like those up to 0.7.0."""
+    """The same under a controller that does not judge disks, like one of Apache Kafka.
+
+    The broker is fenced at its own request, and returns for the partitions that only it has.
+    """
+
+    def _check_only_replicas(
+        self, *, before: list[tuple[int, int]], after: list[tuple[int, int]]
+    ) -> None:
+        # The fencing and the return each begin a leader epoch.
+        expected = [(leader, epoch + 2 * (leader == VICTIM)) for leader, epoch in before]
+        if after != expected:
+            self._report("not fenced once", f"from {before} to {after}")
 
     async def _strike(self) -> None:
         with (

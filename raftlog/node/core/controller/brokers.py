@@ -29,13 +29,12 @@ from raftlog.base.ids import CORDON_OF_LEAVING, RESERVED_UUIDS_MAX, BrokerEpoch,
 from raftlog.node.core.controller import archive, mirrors
 from raftlog.node.core.controller.elections import (
     Witness,
-    changes_of_resignation,
     changes_with,
     changes_without,
 )
 from raftlog.node.core.decision import Deciding, Decision
 from raftlog.node.core.metadata import records as r
-from raftlog.node.core.metadata.features import KRAFT_VERSION_FEATURE, RESIGNS_FEATURE
+from raftlog.node.core.metadata.features import KRAFT_VERSION_FEATURE
 from raftlog.node.core.metadata.image import Broker, MetadataImage
 
 CONTROLLER_ID_NOT_REGISTERED = 136  # kio's ErrorCode lacks it.
@@ -213,8 +212,7 @@ def decide_heartbeat(
     """Decide BrokerHeartbeat: unfence the broker, fence it at its own request, or let it shut down.
 
     A broker can be unfenced once it has applied the offset of its registration,
-    `registration_offset`. A broker of a release up to 0.7.0 asks to be fenced if its disk hangs. It
-    stays unfenced, and keeps the partitions that no other broker can lead. Raises StaleBrokerEpoch.
+    `registration_offset`. Raises StaleBrokerEpoch.
     """
     broker = check_broker_epoch(image, request.broker_id, request.broker_epoch)
     records: list[r.MetadataRecord] = []
@@ -238,8 +236,6 @@ def decide_heartbeat(
             )
         )
         fenced = should_shut_down = True
-    elif request.want_fence and RESIGNS_FEATURE in broker.features:
-        records += yield from changes_of_resignation(image, settings, broker.node_id)
     elif request.want_fence:
         records += (yield from decide_fence(image, broker.node_id, settings=settings)).records
         fenced = True

@@ -24,7 +24,6 @@ from collections.abc import Callable, Container, Generator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-import msgspec
 
 from raftlog.base.config.node import Settings
 from raftlog.base.ids import DIRECTORY_UNASSIGNED, NO_NODE, NodeId, TopicId
@@ -390,36 +389,6 @@ def changes_without(
             unsafe=unsafe,
             witnessed=witnessed,
         )
-
-    return _changes_on(image, node_id, change)
-
-
-def changes_of_resignation(image: MetadataImage, settings: Settings, node_id: NodeId) -> Changing:
-    """Take a broker that stays unfenced out of each ISR that has another member to lead.
-
-    Only brokers of releases up to 0.7.0 ask for this. The judge handles the disks of later ones.
-    """
-
-    def change(
-        topic: Topic, partition_id: int, partition: Partition
-    ) -> r.PartitionChangeRecord | None:
-        acceptable = partial(_may_lead_without, image, partition, node_id)
-        if node_id not in partition.isr or not any(map(acceptable, partition.isr)):
-            return None
-        record = change_partition(
-            partition,
-            topic_id=topic.topic_id,
-            partition_id=partition_id,
-            acceptable=acceptable,
-            isr_min=isr_min_of(image, settings, topic.name),
-            brokers=image.brokers,
-            isr=without(partition.isr, (node_id,)),
-        )
-        if record is None or record.leader != r.NO_LEADER_CHANGE:
-            return record
-        # In a new leader epoch, the leader forgets that this follower had caught up. Otherwise it
-        # would wait for the follower, and take it back into the ISR.
-        return msgspec.structs.replace(record, leader=partition.leader)
 
     return _changes_on(image, node_id, change)
 

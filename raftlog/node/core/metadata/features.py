@@ -31,9 +31,6 @@ MIN_ISR_CONFIG: Final = "min.insync.replicas"  # Which replicas may lead depends
 
 # The broker reports where its logs end, for unclean recovery.
 LOG_REPORTS_FEATURE: Final = "raftlog.log.reports"
-# Once the broker is unfenced, `want_fence` in its heartbeat means that its disk hangs. From 0.8.0
-# on, it sends that only to a controller that does not judge disks.
-RESIGNS_FEATURE: Final = "raftlog.resigns"
 # The broker checks its replicas for other brokers, and sends them intact batches.
 REPAIR_FEATURE: Final = "raftlog.repair"
 # The broker answers the probes with which other brokers check their links to it.

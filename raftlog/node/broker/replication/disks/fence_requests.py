@@ -1,8 +1,7 @@
 """Gives up leadership during a long hang of a disk, if the active controller does not judge disks.
 
-Controllers of Apache Kafka and of releases up to 0.7.0 do not. So the broker asks with `want_fence`
-in its heartbeats; see `decide_heartbeat`. It also stops fetching, because its replicas would
-otherwise rejoin the ISR at once.
+A controller of Apache Kafka does not. So the broker asks with `want_fence` in its heartbeats. It
+also stops fetching, because its replicas would otherwise rejoin the ISR at once.
 """
 
 from __future__ import annotations
