@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 from pathlib import Path
 
 import pyarrow as pa
@@ -38,7 +39,15 @@ from raftlog.pipelines.jobs.sink.stores.layout import Fields, Layout, Provenance
 from raftlog.pipelines.jobs.sink.stores.store import State
 from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column
 from raftlog.pipelines.tables.lake_partitions import PartitionField
+from tests.released.releases import RELEASES, python_of
 
+# The module has the path that it has in that release.
+REWRITE_IN_LAST_RELEASE = """
+import sys
+from raftlog.jobs.sink.stores.layout import Layout
+for text in sys.argv[1:]:
+    print(Layout.parse(text).text())
+"""
 TOPIC_ID = "7e010297-3d74-ad0e-ff38-e1ee4892caaa"
 VALUES = pa.struct(
     {
@@ -77,8 +86,12 @@ STATES = {
 }
 
 
-def test_releases_that_would_append_refuse_a_table_with_upserts() -> None:
-    assert json.loads(THIRD_LAYOUT.text())["version"] == 3
+def test_the_last_release_reads_each_layout_that_a_sink_writes(tmp_path: Path) -> None:
+    layouts = [Layout(), LAYOUT, SECOND_LAYOUT, THIRD_LAYOUT, FOURTH_LAYOUT]
+    texts = [layout.text() for layout in layouts]
+    command = [python_of(RELEASES[-1], tmp_path), "-P", "-c", REWRITE_IN_LAST_RELEASE, *texts]
+    rewritten = subprocess.check_output(command, text=True).splitlines()
+    assert list(map(Layout.parse, texts)) == list(map(Layout.parse, rewritten)) == layouts
 
 
 def test_a_copy_finds_what_it_knows_of_its_source() -> None:
@@ -93,26 +106,6 @@ def test_a_sink_finds_its_state_in_postgresql(name: str) -> None:
     store = PostgresStore(Database("postgresql://127.0.0.1:1/unused"), "orders")
     assert store._parse_state(stored, TOPIC_ID) == STATES[name]
     assert store._parse_state(stored, "an earlier topic").offsets == {0: 3}
-
-
-def test_a_table_keeps_its_version_until_it_needs_a_later_one() -> None:
-    stored = json.loads((Path(__file__).with_name("sink-1") / "iceberg.json").read_bytes())
-    first = json.loads(stored["raftlog.columns"])
-    written = json.loads(LAYOUT.text())
-    assert (written["version"], written.keys(), written["values"].keys()) == (
-        1,
-        first.keys(),
-        first["values"].keys(),
-    )
-    assert Layout.parse(LAYOUT.text()) == LAYOUT
-    later = [Fields(pa.struct([SECOND_VALUES.field(name)])) for name in ("mixed", "empty")]
-    later.append(Fields(VALUES, declared=(("n",),)))
-    for layout in (
-        SECOND_LAYOUT,
-        LAYOUT._replace(may_widen=True),
-        *(LAYOUT._replace(values=each) for each in later),
-    ):
-        assert json.loads(layout.text())["version"] == 2
 
 
 @pytest.mark.parametrize("name", STATES)

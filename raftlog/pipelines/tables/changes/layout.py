@@ -84,10 +84,6 @@ class ChangeLayout(NamedTuple):
         """Raise ValueError for a value of another type."""
         return msgspec.convert(found, cls)
 
-    def in_version_3(self) -> tuple[Any, ...]:
-        """Return what `parse` reads, without `held_as`, which earlier releases would refuse."""
-        return (self.is_upsert, [column[:4] for column in self.columns], *self[2:])
-
     @property
     def horizon(self) -> Horizon:
         return Horizon(self.horizon_us, self.horizon_partition)

@@ -596,8 +596,7 @@ class IcebergStore(LakeStore):
         """
         offsets = self._offsets_of(state, last_row)
         sequence_number = transaction.table_metadata.next_sequence_number()
-        # An earlier release would drop the number of repaired records from the offsets.
-        layout = state.layout.text(needs_newest_version=state.repaired_count > 0)
+        layout = state.layout.text()
         transaction.set_properties(
             offsets | {LAYOUT_PROPERTY: layout, SEQUENCE_PROPERTY: str(sequence_number)}
         )

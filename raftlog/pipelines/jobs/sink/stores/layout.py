@@ -2,11 +2,9 @@
 
 The layout is stored in the table, so that every sink decodes records in the same way.
 
-Version 1 of the stored form lacks declared types, partitions, `may_widen`, `rewrite_count`, and the
-types MIXED and list of UNKNOWN. A layout is written as version 1 whenever that can hold it, so that
-earlier releases can still read it. Only a table of changes has version 3, so that the releases that
-would append to it refuse it. Only a table with an `origin` or a `held_as` has version 4, for the
-same reason.
+A sink writes version 4 of the stored form, and reads all versions. Version 1 lacks declared types,
+partitions, `may_widen` and `rewrite_count`. Version 3 adds `changes`, and version 4 adds `origin`
+and `held_as`.
 """
 
 from __future__ import annotations
@@ -49,7 +47,6 @@ from raftlog.pipelines.tables.sampling import Survey
 
 # The format version of everything that a sink stores in a table.
 VERSION: Final = 4
-FIRST_FIELDS: Final = ("type", "is_whole", "has_schemas")  # Version 1 stores only these.
 # These errors mean that a column can't hold a value.
 REFUSALS: Final = (ValueError, OverflowError, InvalidArgument)
 
@@ -70,15 +67,6 @@ class Fields(NamedTuple):
     def is_structured(self) -> bool:
         """True if earlier records have decided that these are not text or bytes."""
         return not self.is_whole and self != Fields()
-
-    @property
-    def fits_first_version(self) -> bool:
-        """True if version 1 of the layout can store these fields."""
-        has_new_types = any(
-            kind == MIXED or (kind == UNKNOWN and len(place) > 1)
-            for place, kind in simple_types(self.type)
-        )
-        return not has_new_types and not self.declared and self.schema is None
 
     def grown_in_order(self, survey: Survey, raw: pa.RecordBatch, *, joins_names: bool) -> Fields:
         """Like `grown`, but prefer the fields of earlier records if a limit is reached.
@@ -201,42 +189,15 @@ class Layout(NamedTuple):
             keys = (TEXT_KEYS if keys == Fields() else keys).declaring(declared.of_keys())
         return self._replace(keys=keys, values=self.values.declaring(declared.of_values()))
 
-    @property
-    def fits_first_version(self) -> bool:
-        """True if version 1 can store this layout, so that earlier releases can add to the table.
-
-        Those releases need a type for the keys of a main table.
-        """
-        has_only_fields = self == Layout(self.keys, self.values)
-        has_keys = self.keys != Fields() or self == Layout()
-        return (
-            has_only_fields
-            and has_keys
-            and self.keys.fits_first_version
-            and self.values.fits_first_version
-        )
-
-    def text(self, *, needs_newest_version: bool = False) -> str:
-        """Return the text for a property of the table, in the oldest version that holds it.
-
-        The types are a schema in Arrow's IPC format.
-        """
+    def text(self) -> str:
+        """Return the text for a property of the table. The types are in Arrow's IPC format."""
         keys, values = (
             part._asdict() | {"type": _text_of(part.type)} for part in (self.keys, self.values)
         )
-        if self.fits_first_version and not needs_newest_version:
-            keys, values = ({name: part[name] for name in FIRST_FIELDS} for part in (keys, values))
-            return json.dumps({"version": 1, "keys": keys, "values": values})
         found = {"version": VERSION, **self._asdict(), "keys": keys, "values": values}
         found["origin"] = msgspec.to_builtins(self.origin)
-        columns = self.changes.columns if self.changes else ()
-        if self.origin is None and not any(column.held_as for column in columns):
-            del found["origin"]
-            found["version"] = 3
-            found["changes"] = self.changes and self.changes.in_version_3()
         if self.changes is None:
-            del found["changes"]
-            found["version"] = 2
+            del found["changes"]  # `parse` refuses a null here, also that of the last release.
         return json.dumps(found)
 
     @classmethod

@@ -427,7 +427,7 @@ def test_the_numeric_of_an_earlier_release_keeps_its_type(table: Table, tmp_path
     table.follow(change("c", 1, n="0.5", columns=NUMERIC_COLUMNS))
     delta = DeltaTable(tmp_path / "orders")
     layout = json.loads(delta.metadata().configuration["raftlog.columns"])
-    assert (layout["version"], layout["changes"][1][1]) == (3, ["n", "n", "numeric", False])
+    assert layout["changes"][1][1] == ["n", "n", "numeric", False, ""]
     earlier = {"raftlog.columns": json.dumps(layout | {"may_widen": False})}
     delta.alter.set_table_properties(earlier, raise_if_not_exists=False)
     table.follow(change("c", 2, n=THIRD, columns=NUMERIC_COLUMNS), status=1)
