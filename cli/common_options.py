@@ -54,7 +54,7 @@ OPTIONS: Final[Mapping[str, tuple[tuple[str, ...], Mapping[str, Any]]]] = {
         },
     ),
     "config": (
-        ("--client-config", "--config"),
+        ("--client-config",),
         {
             "metavar": "FILE",
             "help": (

@@ -179,7 +179,6 @@ def run(
     bootstrap: Annotated[
         str | None,
         typer.Option(
-            "--bootstrap",
             "--bootstrap-server",
             "-b",
             metavar="HOST:PORT,…",
@@ -191,7 +190,7 @@ def run(
         typer.Option(
             "--copies",
             help=(
-                "Also copy the topic in transactions. With --bootstrap, "
+                "Also copy the topic in transactions. With --bootstrap-server, "
                 "all clients are killed from time to time."
             ),
         ),

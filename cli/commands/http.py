@@ -54,7 +54,7 @@ def http(
     listen: Annotated[
         str,
         typer.Option(
-            "--listen", "--host", metavar="ADDRESS", help="The address for senders; 0.0.0.0: all."
+            "--listen", metavar="ADDRESS", help="The address for senders; 0.0.0.0: all."
         ),
     ] = "127.0.0.1",
     objects: Annotated[

@@ -17,7 +17,6 @@ from raftlog.clients.client.time_arguments import parse_timestamp
 from ..command import CommandSession, command
 from ..options import PartitionArguments
 from ..outcomes import of_partitions, report
-from ..terminal.output import with_former_names
 
 
 def register(app: typer.Typer) -> None:
@@ -75,7 +74,7 @@ def offsets(
 def range_row(offsets: OffsetRange) -> dict[str, Any]:
     start = offsets.start_offset
     end = offsets.end_offset
-    return dict(with_former_names({"earliest": start, "latest": end, "records_max": end - start}))
+    return {"earliest": start, "latest": end, "records_max": end - start}
 
 
 def time_row(found: FoundOffset, *, as_json: bool) -> dict[str, Any]:

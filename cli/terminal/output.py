@@ -25,12 +25,6 @@ if TYPE_CHECKING:
 
 NUMBER: Final = re.compile(r"-?(\d+|\d{1,3}(,\d{3})+)(\.\d+)?( ([KMGT]i)?B|\+)?")
 NO_VALUE: Final = "-"
-# The names that JSON fields had in earlier versions. Scripts may still use them.
-FORMER_NAMES: Final[Mapping[str, str]] = {
-    "under_replicated": "under-replicated",
-    "in_sync": "in-sync",
-    "records_max": "records",
-}
 COLUMN_GAP: Final = 3  # The width that a table needs between two columns.
 COLUMNS_SHOWN_MIN: Final = 2
 PADDED_WIDTH_MAX: Final = 300  # A longer value does not widen its column in the other rows.
@@ -56,16 +50,6 @@ def print_error(message: str) -> None:
 def print_warning(text: str) -> None:
     """Print a line on standard error, without the passwords of URLs."""
     print_text(tidied(without_passwords(text)), file=sys.stderr)
-
-
-def with_former_names(data: Any) -> Any:
-    """Return the JSON document with each field of FORMER_NAMES also under its former name."""
-    if isinstance(data, list):
-        return [with_former_names(item) for item in data]
-    if not isinstance(data, dict):
-        return data
-    former = {FORMER_NAMES[name]: value for name, value in data.items() if name in FORMER_NAMES}
-    return {name: with_former_names(value) for name, value in data.items()} | former
 
 
 def print_json(data: Any) -> None:

@@ -462,19 +462,16 @@ class Cluster:
         condition: Callable[[], object],
         *,
         timeout: float = READY_TIMEOUT_MS / 1000,
-        timeout_ms: float | None = None,
     ) -> None:
         """Wait until `condition()` is true.
 
         Args:
             condition: Called every few milliseconds. It may call any method of this cluster.
             timeout: How long to wait, in seconds.
-            timeout_ms: An older name for the timeout, in milliseconds. It overrides `timeout`.
 
         Raises:
             TimeoutError: The condition did not become true in time.
         """
-        timeout = timeout if timeout_ms is None else timeout_ms / 1000
         deadline = threading.Event()
         timer = threading.Timer(timeout, deadline.set)
         timer.start()

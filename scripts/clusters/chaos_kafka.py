@@ -96,7 +96,7 @@ def run(nodes: KafkaCluster, arguments: argparse.Namespace) -> int:
         "raftlog_cli",
         "chaos",
         "run",
-        "--bootstrap",
+        "--bootstrap-server",
         nodes.bootstrap_servers,
     ]
     command += ["--minutes", str(arguments.minutes), "--rate", str(arguments.rate)]

@@ -73,7 +73,7 @@ def test_help_has_examples_and_no_names_of_python_types(capsys: pytest.CaptureFi
         ["consume", "t", "--group", "g", "--offset", "3"],
         ["consume", "t", "--format", "%x"],
         ["consume", "t", "--json", "--format", "%v"],
-        ["consume", "t", "--timestamp", "tomorrow"],
+        ["consume", "t", "--from", "tomorrow"],
         ["consume", "t", "--from", "-1h", "--tail", "3"],
         ["consume", "t", "--until", "now", "--follow"],
         ["consume", "t", "--grep", "("],
@@ -539,7 +539,7 @@ def test_common_options_work_before_and_after_the_command(
     [
         ("produce orders", ["produce"]),
         ("-b up:9092 --json produce orders", ["produce"]),
-        ("--config log topics list", ["log", "topics"]),
+        ("--client-config log topics list", ["log", "topics"]),
         ("--version", []),
         ("--help", []),
         ("-h topics", list(COMMANDS)),

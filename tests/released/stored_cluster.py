@@ -131,7 +131,7 @@ class StoredCluster:
     def run(self, *arguments: object, login: str = "admin", text: str = "") -> str:
         """Run a `raftlog` command with the client properties `login`, and return its output."""
         config = self.directory / "security" / f"{login}.properties"
-        options = ["-b", self.bootstrap_servers, "--config", str(config), "--timeout", "60"]
+        options = ["-b", self.bootstrap_servers, "--client-config", str(config), "--timeout", "60"]
         output, _ = run_here(*options, *map(str, arguments), stdin=text)
         return output
 

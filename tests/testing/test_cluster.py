@@ -106,7 +106,7 @@ def test_a_killed_leader_is_replaced_and_can_return(raftlog_cluster: Cluster) ->
     raftlog_cluster.wait_until(lambda: raftlog_cluster.leader_of("events") not in (-1, leader))
     raftlog_cluster.restart(leader)
     raftlog_cluster.wait_until(
-        lambda: len(raftlog_cluster.in_sync_replicas("events")) == 3, timeout_ms=120_000
+        lambda: len(raftlog_cluster.in_sync_replicas("events")) == 3, timeout=120
     )
 
 

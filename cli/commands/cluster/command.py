@@ -21,7 +21,6 @@ from ...terminal.output import (
     print_pairs,
     print_rows,
     print_text,
-    with_former_names,
 )
 from ...terminal.watching import warn_if_unconfirmed
 
@@ -48,7 +47,7 @@ def describe(session: CommandSession) -> None:
     names = ("controller", "topics", "partitions", "under_replicated", "leaderless")
     summary = {"cluster": cluster.id} | {name: getattr(cluster, name) for name in names}
     if session.as_json:
-        print_json(with_former_names(summary | {"brokers": rows, "failed_directories": failed}))
+        print_json(summary | {"brokers": rows, "failed_directories": failed})
         return
     print_pairs(summary)
     print_text()

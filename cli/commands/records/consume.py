@@ -73,7 +73,6 @@ def consume(
         str | None,
         typer.Option(
             "--from",
-            "--timestamp",
             "-t",
             metavar="WHEN",
             help=(

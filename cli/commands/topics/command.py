@@ -41,7 +41,6 @@ from ...terminal.output import (
     print_rows,
     print_text,
     print_warning,
-    with_former_names,
 )
 from ...terminal.watching import warn_if_unconfirmed, watch_cluster
 
@@ -142,7 +141,7 @@ def list_topics(
         ]
     print_list(
         ["topic", "partitions", "replicas", "under_replicated", "leaderless"],
-        with_former_names(rows),
+        rows,
         as_json=session.as_json,
     )
 
@@ -241,7 +240,7 @@ def show(session: CommandSession, topic: TopicDescription, *, rows_max: int | No
             "configs": topic.configs,
             **limits._asdict(),
         }
-        print_json(with_former_names(summary) | {"partitions": rows})
+        print_json(summary | {"partitions": rows})
         return
     shown = {
         "topic": topic.name,

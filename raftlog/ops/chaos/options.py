@@ -112,7 +112,7 @@ def make_options(
     if bootstrap is not None:
         if name is not None or at_random or in_namespaces:
             raise InvalidArgument(
-                "--bootstrap excludes --scenario, --random and --network, "
+                "--bootstrap-server excludes --scenario, --random and --network, "
                 "because an existing cluster gets no faults"
             )
         servers = servers_text(parse_servers(bootstrap))

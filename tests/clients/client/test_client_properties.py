@@ -1,4 +1,4 @@
-"""The file of --config: which cluster and which user it chooses."""
+"""The file of --client-config: which cluster and which user it chooses."""
 
 from __future__ import annotations
 

@@ -112,7 +112,7 @@ def test_a_query_follows_the_keys_of_its_target(
     target = topic_with(partitions=6)
     query = ("sql", f"select id from {source}", "--into", target, "--key", "id", "--until-end")
     (tmp_path / "java.conf").write_text("partitioner=java\n")
-    run_here(*query, "--config", str(tmp_path / "java.conf"))
+    run_here(*query, "--client-config", str(tmp_path / "java.conf"))
     admin.produce(source, rows)
     run_here(*query)
     assert len(cluster.records(target)) == 2 * len(KEYS)

@@ -79,7 +79,7 @@ def test_a_cluster_without_an_authorizer_and_tls(cli: CommandLine, tmp_path: Pat
     (tmp_path / "tls").write_text("security.protocol=SSL\n")
     assert (
         "perhaps it does not use TLS"
-        in cli.errors("cluster", "brokers", "--config", str(tmp_path / "tls"))[0]
+        in cli.errors("cluster", "brokers", "--client-config", str(tmp_path / "tls"))[0]
     )
 
 

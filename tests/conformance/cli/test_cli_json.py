@@ -34,7 +34,7 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
     "topics create": ("topics create {t}-new", {"created", "failed"}),
     "topics list": (
         "topics list",
-        {"topic", "partitions", "replicas", "under_replicated", "under-replicated", "leaderless"},
+        {"topic", "partitions", "replicas", "under_replicated", "leaderless"},
     ),
     "topics describe": (
         "topics describe {t}",
@@ -44,7 +44,6 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
             "internal",
             "replicas",
             "under_replicated",
-            "under-replicated",
             "leaderless",
             "configs",
             "retention_ms",
@@ -116,7 +115,6 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
             "topics",
             "partitions",
             "under_replicated",
-            "under-replicated",
             "leaderless",
             "brokers",
             "failed_directories",

@@ -104,8 +104,8 @@ def test_produce_and_consume_lines(cluster: Cluster, cli: CommandLine) -> None:
     assert cli("consume", "lines", "--offset", "1", "--count", "1") == "2\n"
     first = json.loads(cli("consume", "lines", "--json").splitlines()[0])
     assert (first["key"], first["value"], first["headers"]) == ("a", "1", [["source", "test"]])
-    assert cli("consume", "lines", "--timestamp", str(first["timestamp"])) == "1\n2\n3\n"
-    assert cli("consume", "lines", "--timestamp", "2100-01-01", "--partition", "0") == ""
+    assert cli("consume", "lines", "--from", str(first["timestamp"])) == "1\n2\n3\n"
+    assert cli("consume", "lines", "--from", "2100-01-01", "--partition", "0") == ""
 
 
 def random_record(random: Random) -> dict[str, Any]:

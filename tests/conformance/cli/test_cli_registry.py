@@ -492,20 +492,20 @@ def test_the_login_and_the_certificate_are_in_the_client_properties(
     )
     with small_registry(login="anna:secret", certificate=issued) as url:
         config = written(tmp_path / "client.properties", f"schema.registry.url={url}\n")
-        (error,) = cli.errors("--config", config, *produce, status=3)
+        (error,) = cli.errors("--client-config", config, *produce, status=3)
         assert "can't be reached" in error
         assert "certificate verify failed" in error
         written(
             tmp_path / "client.properties",
             f"schema.registry.url={url}\nschema.registry.ssl.truststore.location={trusted}\n",
         )
-        (error,) = cli.errors("--config", config, *produce)
+        (error,) = cli.errors("--client-config", config, *produce)
         assert "it refuses the login; see basic.auth.user.info" in error
         with Path(config).open("a") as properties:
             properties.write(
                 "basic.auth.credentials.source=USER_INFO\nbasic.auth.user.info=anna:secret\n"
             )
-        assert cli.json("--config", config, *produce)["acknowledged"] == 1
+        assert cli.json("--client-config", config, *produce)["acknowledged"] == 1
 
 
 def test_a_wrong_address(cli: CommandLine) -> None:

@@ -75,12 +75,12 @@ def running(directory: Path, *arguments: str) -> Iterator[dict[str, Any]]:
 
 def cli(config: Path, *arguments: str, stdin: str = "", status: int = 0) -> str:
     return "".join(
-        run_here("--timeout", "60", "--config", str(config), *arguments, stdin=stdin, status=status)
+        run_here("--timeout", "60", "--client-config", str(config), *arguments, stdin=stdin, status=status)
     )
 
 
 def as_process(config: Path, *arguments: str, stdin: str = "") -> str:
-    command = [*CLI, "--timeout", "60", "--config", str(config), *arguments]
+    command = [*CLI, "--timeout", "60", "--client-config", str(config), *arguments]
     done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, (done.stdout, done.stderr)
     return done.stdout + done.stderr
@@ -103,7 +103,7 @@ def check_registry_that_only_reads(admin: Path, directory: Path, login: str) -> 
     reader = directory / "reader.properties"
     cli(admin, "users", "set", "reader", "--out", str(reader))
     cli(admin, "acls", "allow", "reader", "read", "--topic", "_schemas")
-    command = [*CLI, "--json", "--config", str(reader), "registry", "--port", "0"]
+    command = [*CLI, "--json", "--client-config", str(reader), "registry", "--port", "0"]
     buffered = os.environ | {"PYTHONUNBUFFERED": ""}  # As for a user, whatever CI has set.
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=buffered)
     try:
@@ -252,7 +252,7 @@ def check_schema_permissions(admin: Path, url: str) -> None:
     cli(admin, "configs", "set", "broker", "default", "schema.registry.acls.enable=false")
     wait_for(lambda: "orders-value" in ask(anna, "GET", "/subjects"), "the setting")
     doctor = subprocess.run(
-        [*CLI, "--config", str(admin), "doctor"], capture_output=True, text=True, timeout=TIMEOUT_S
+        [*CLI, "--client-config", str(admin), "doctor"], capture_output=True, text=True, timeout=TIMEOUT_S
     )
     assert "schema.registry.acls.enable=true" in doctor.stdout
 

@@ -184,7 +184,6 @@ def test_show_offsets(cli: CommandLine) -> None:
             "earliest": 0,
             "latest": 0,
             "records_max": 0,
-            "records": 0,
         },
         {
             "topic": topic,
@@ -192,7 +191,6 @@ def test_show_offsets(cli: CommandLine) -> None:
             "earliest": 2,
             "latest": 10,
             "records_max": 8,
-            "records": 8,
         },
     ]
     at_time = cli.json("offsets", f"{topic[:-2]}*:1", "--at", str(FIRST_MS + 4))["offsets"]

@@ -68,7 +68,7 @@ def test_each_way_to_send_has_both_partitioners(
     run_here("produce", topics[2], "-K", ":", "--partitioner", "java", stdin=lines)
     assert (
         "no effect"
-        not in run_here("produce", topics[3], "-K", ":", "--config", str(properties), stdin=lines)[
+        not in run_here("produce", topics[3], "-K", ":", "--client-config", str(properties), stdin=lines)[
             1
         ]
     )

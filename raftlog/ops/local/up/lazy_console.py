@@ -77,7 +77,7 @@ class LazyConsole:
         self._servers = servers
         self._options: list[str] = []
         if config is not None:
-            self._options += ["--config", str(config)]
+            self._options += ["--client-config", str(config)]
         if registry is not None:
             self._options += ["--registry", registry]
         self._key = "" if config is None else secrets.token_urlsafe(16)
