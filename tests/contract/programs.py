@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias
 from raftlog_cli.main import run
 
 import raftlog
-from raftlog.pipelines.jobs.runtime.processes import JOB_VARIABLE
+from raftlog.pipelines.jobs.runtime.processes import JOB_VARIABLE, Start
 from tests.waiting import WAIT_S
 
 Keys: TypeAlias = Mapping[str, str | bool]  # A table of jobs.toml. The first key is the kind.
@@ -32,7 +32,8 @@ def job(name: str, keys: Keys, servers: str) -> int:
     """Be the process that `raftlog jobs run` starts for a job."""
     values = {key: value if value is True else [value] for key, value in keys.items()}
     fields = {"name": name, "kind": next(iter(keys)), "values": values}
-    os.environ[JOB_VARIABLE] = json.dumps([fields, None])
+    start = Start(crash=None, probation_s=0, has_home=False, parent_id=os.getppid())
+    os.environ[JOB_VARIABLE] = json.dumps([fields, *start])
     return run(["jobs", "run", "jobs.toml", f"--job={name}", "-b", servers, f"--timeout={WAIT_S}"])
 
 

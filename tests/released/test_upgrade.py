@@ -1,8 +1,7 @@
-"""A cluster of an earlier release is upgraded node by node, and one node is rolled back.
+"""Upgrades from the last release, whose source comes from the git history.
 
-Clients work meanwhile.
-
-`raftlog chaos` starts the nodes with the source of that release, which comes from the git history.
+A rolling upgrade starts only from that release. An older cluster stops as a whole, and the other
+tests in this folder open its data.
 """
 
 from __future__ import annotations
@@ -36,18 +35,13 @@ nodes = 1
 pytestmark = pytest.mark.long
 
 
-# CI has the last release. The earlier ones run with `--soak`.
-@pytest.fixture(
-    params=[
-        pytest.param(release, marks=[pytest.mark.soak] if release in RELEASES[:-1] else [])
-        for release in RELEASES
-    ]
-)
-def former_python(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    return python_of(request.param, tmp_path)
+@pytest.fixture
+def former_python(tmp_path: Path) -> Path:
+    return python_of(RELEASES[-1], tmp_path)
 
 
 def test_nodes_are_replaced_one_by_one(former_python: Path, tmp_path: Path) -> None:
+    """Clients work meanwhile, and afterwards one node is rolled back."""
     scenario = tmp_path / "upgrade.toml"
     history = tmp_path / "history.jsonl"
     scenario.write_text(SCENARIO, encoding="utf-8")

@@ -221,9 +221,8 @@ def _run_own_job(session: CommandSession, given: Given) -> None:
             print_text(tidied(text))
 
     def tell_outcome(outcome: Outcome) -> None:
-        if start.wants_outcome:
-            with suppress(OSError):  # One write, so that no other thread's text gets into it.
-                os.write(sys.stdout.fileno(), f"{outcome.line}\n".encode())
+        with suppress(OSError):  # One write, so that no other thread's text gets into it.
+            os.write(sys.stdout.fileno(), f"{outcome.line}\n".encode())
 
     job, start = own_job()
     keep_heap_trimmed()

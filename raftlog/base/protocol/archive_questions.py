@@ -28,7 +28,6 @@ FREE: Final = "free"  # Give up old restore points, deleted topics and deleted r
 FREE_UNNEEDED: Final = "free.unneeded"
 FREE_RESTORE_POINTS: Final = "free.moments"  # Give up only the old restore points.
 # The error message for any other order begins with this text.
-UNKNOWN_ORDER: Final = "The archive knows no order"
 
 LINES_MAX: Final = 50
 ERROR_CHARACTERS_MAX: Final = 2000

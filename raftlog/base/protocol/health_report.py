@@ -117,7 +117,7 @@ class HealthReport(JsonReport, frozen=True):
     unreachable_leaders: dict[int, str] = msgspec.field(default_factory=dict)
     uncleanable: tuple[str, ...] = ()  # The first partitions that the cleaner can't compact.
     uncleanable_count: int = 0
-    release: str = ""  # What `raftlog --version` prints. Brokers before 0.2.0 leave it out.
+    release: str = ""  # What `raftlog --version` prints.
     queues: tuple[QueueReport, ...] = ()  # Only groups with something to report.
     full_directories: tuple[str, ...] = ()  # Producers are refused there.
     # The free inodes of each log directory that has fewer than FEW_INODES.

@@ -8,8 +8,6 @@ owner, and one fork has these steps:
    new process. The answer is DONE, or the reason for a refusal.
 3. The new process sends its id over the channel, reads its `Request`, and answers DONE. So the
    prepared process never sees a request, and no later fork can inherit its secrets.
-
-After an upgrade the owner is of an earlier release, so these steps must stay as they are.
 """
 
 from __future__ import annotations

@@ -104,7 +104,7 @@ class ArchiveAdmin(Connected):
         lines: list[str] = []
         is_full = _is_full(self._writable_archive())
         if is_full or not self._has_archived(wait_s, on_progress, given_up=lines):
-            lines += self._free_unneeded(previews, wait_s)
+            lines += self._order_all(previews, archive_questions.FREE_UNNEEDED, wait_s)
             if lines:
                 self._has_archived(wait_s, on_progress, given_up=lines)
 
@@ -135,29 +135,13 @@ class ArchiveAdmin(Connected):
             raise ClientError(f"{error}. {done}") from None
         return True
 
-    def _free_unneeded(self, previews: Mapping[int, ArchiveAnswer], wait_s: float) -> list[str]:
-        """Let each broker delete what the newest restore point does not need.
-
-        Return their lines.
-        """
-        lines: list[str] = []
-        for node, preview in previews.items():
-            try:
-                lines += self._order_all({node: preview}, archive_questions.FREE_UNNEEDED, wait_s)
-            except ClientError as error:
-                # Earlier releases lack this step.
-                if archive_questions.UNKNOWN_ORDER not in str(error):
-                    raise
-        return lines
-
     def _order_all(
         self, previews: Mapping[int, ArchiveAnswer], what: str, wait_s: float
     ) -> list[str]:
         """Send an order to each broker in turn, and return the lines about what they deleted."""
         lines: list[str] = []
         for node, preview in previews.items():
-            # Earlier releases give a preview no id.
-            order(self._brokers, node, f"{what} {preview.preview_id}".rstrip())
+            order(self._brokers, node, f"{what} {preview.preview_id}")
             lines += self._answer(node, archive_questions.FREED, wait_s).lines
         return lines
 
@@ -165,7 +149,7 @@ class ArchiveAdmin(Connected):
         """Return a broker's final answer to a question. Raises ClientError if there is none."""
         answer = ask(self._brokers, node, question, wait_s=wait_s)
         if answer is None:
-            raise ClientError(f"broker {node} is of an earlier release, which can't do this")
+            raise ClientError(f"broker {node} has no archive")
         if answer.is_pending:
             raise ClientError(f"broker {node} is still at work after {wait_s:g} s")
         if answer.error:

@@ -51,7 +51,7 @@ def _of_take(brokers: Brokers) -> list[str]:
     node = brokers.retry(brokers.node_ids)[0]
     answer = ask(brokers, node, TAKE_LOSSES, wait_s=TAKE_WAIT_S)
     if answer is None:
-        raise ClientError(f"broker {node} has no archive, or is of an earlier release")
+        raise ClientError(f"broker {node} has no archive")
     if answer.is_pending or answer.error:
         raise ClientError(answer.error or "the store is too slow")
     return list(answer.lines)

@@ -1,8 +1,8 @@
 """Lets a command ask a process on the same machine to read its file again.
 
-A signal would bring no answer, would kill an earlier release, and does not exist on Windows. So the
-process has a private temporary directory. A request is an empty file in it, so it carries nothing.
-The directory is not beside the file, which may be in a read-only place such as /etc.
+A signal would bring no answer, and does not exist on Windows. So the process has a private
+temporary directory. A request is an empty file in it, so it carries nothing. The directory is not
+beside the file, which may be in a read-only place such as /etc.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import tomllib
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from importlib import resources
 from pathlib import Path
 from typing import Any, Final
@@ -117,9 +117,6 @@ def _step(raw: dict[str, Any]) -> Step:
             f"unknown action {quoted_with_hint(str(action), ACTIONS)}; "
             f"the actions are {', '.join(ACTIONS)}"
         )
-    if isinstance(raw.get("after_s"), str):  # Earlier releases took a number in quotes here.
-        with suppress(ValueError):
-            raw["after_s"] = float(raw["after_s"])
     for key in raw:
         if key in (*FILE_KEYS, *ROUND_KEYS) and key not in STEP_KEYS:
             raise ValueError(f"{key} is no key of a step: put it before the first [[steps]]")

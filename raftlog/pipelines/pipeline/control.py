@@ -118,9 +118,8 @@ class JobControl:
         job = self._start(Request(action="resume", refills=topics))
         if job.run.refill is None:
             raise ClientError(
-                f"job {self._name} has not confirmed the request: its process was replaced, or has "
-                "release 0.6.0 or earlier. If its log names no table that is kept, restart the "
-                "job, and repeat this command"
+                f"job {self._name} has not confirmed the request, because its process was "
+                "replaced. If its log names no table that is kept, repeat this command"
             )
         return job
 
@@ -305,7 +304,7 @@ def outcome_of(job: JobStatus, *, repair: bool = False) -> str:
 
 
 def _has_settled(job: JobStatus, request: Request) -> bool:
-    """A job of release 0.6.0 is never `starting`, but it knows its lag after most checks."""
+    """True once new work has reported its lag, or a failure that the request does not accept."""
     if job.state in WORKING_STATES:
         return job.lag_records is not None or job.lag_s is not None
     # Work may report a stored stop once more before it accepts that.
@@ -326,14 +325,10 @@ def _why_silent(job: JobStatus) -> str:
         return f"its process on {job.host} is down, or can't reach this cluster"
     if _is_plain(job):
         return f"it is a plain command, which you stop and start yourself on {job.host}"
-    if job.run.file is None:
-        return (
-            f"an earlier release has run it on {job.host}, and ignores requests until its upgrade"
-        )
     if job.state in LIVE_STATES:
         return (
             f"its user lacks READ on the topic {job_topic(job.name)} (it notices a new right "
-            f"within a minute), or a plain command or an earlier release runs it on {job.host}"
+            f"within a minute), or a plain command runs it on {job.host}"
         )
     if abs(time.time() - job.reported_ms / 1000) > DEAD_AFTER_S:
         return f"it does not run on {job.host}, or can't start there, or a clock is wrong"

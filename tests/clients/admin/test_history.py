@@ -170,17 +170,17 @@ def test_a_cut_of_the_log_leaves_the_latest_history(monkeypatch: pytest.MonkeyPa
 def test_a_cluster_without_a_history_says_so() -> None:
     dispatch = Router.dispatch
 
-    def as_before(router, context, body, **options):
+    def like_kafka(router, context, body, **options):
         if context.api_key == ApiKey.RAFTLOG_READ_HISTORY:
             raise MalformedFrame("not supported")
         return dispatch(router, context, body, **options)
 
     with (
-        mock.patch.object(Router, "dispatch", as_before),
-        Cluster(1) as older,
-        Admin(older.bootstrap_servers, timeout_s=WAIT_S) as admin,
+        mock.patch.object(Router, "dispatch", like_kafka),
+        Cluster(1) as kafka,
+        Admin(kafka.bootstrap_servers, timeout_s=WAIT_S) as admin,
     ):
-        with pytest.raises(Refused, match=r"runs raftlog 0\.6\.0 or older"):
+        with pytest.raises(Refused, match=r"runs Apache Kafka"):
             story(admin)
         with (
             mock.patch.object(queries, "is_raftlog", return_value=False),
@@ -189,7 +189,7 @@ def test_a_cluster_without_a_history_says_so() -> None:
             story(admin)
 
 
-def test_a_newer_broker_answers_in_place_of_an_older_one() -> None:
+def test_another_broker_answers_in_place_of_one_of_kafka() -> None:
     dispatch = Router.dispatch
 
     def dispatch_by_node(router, context, body, **options):
@@ -198,6 +198,6 @@ def test_a_newer_broker_answers_in_place_of_an_older_one() -> None:
         return dispatch(router, context, body, **options)
 
     with mock.patch.object(Router, "dispatch", dispatch_by_node), Cluster(2) as cluster:
-        older, _ = cluster.bootstrap_servers.split(",")
-        with Admin(older, timeout_s=WAIT_S) as admin:
+        kafka, _ = cluster.bootstrap_servers.split(",")
+        with Admin(kafka, timeout_s=WAIT_S) as admin:
             assert "node 2 has registered as a broker" in story(admin)

@@ -22,7 +22,7 @@ from raftlog.ops.local.files.node_files import edit_properties
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.kafka_node import JAVA
-from tests.released.test_upgrade import former_python  # noqa: F401 - a fixture
+from tests.released.releases import RELEASES, python_of
 from tests.seeds import sized
 from tests.waiting import eventually
 
@@ -179,12 +179,9 @@ def test_apache_kafka_continues_a_wide_window(stopped: LocalCluster) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("former_python", ["775b18c8"], indirect=True)
 @pytest.mark.seeded
-def test_an_earlier_release_continues_a_wide_window(
-    stopped: LocalCluster,
-    former_python: Path,  # noqa: F811
-) -> None:
+def test_the_last_release_continues_a_wide_window(stopped: LocalCluster, tmp_path: Path) -> None:
+    former_python = python_of(RELEASES[-1], tmp_path)
     node = stopped.nodes[1]
     command = [str(former_python), "-P", "-m", "raftlog_cli", "start", "-c", str(node.config)]
     finish_the_window(command, node.address, node.log)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from pathlib import Path
 
 import psycopg
 
@@ -103,40 +102,6 @@ def _lose_records(pipeline: Pipeline) -> None:
         eventually(
             lambda: world.database.run(drop), "a free slot", ignoring=psycopg.errors.ObjectInUse
         )
-
-
-def requests_to_old_runner(pipeline: Pipeline, old_python: Path) -> None:
-    """Each command fails and says why. No refused pause strikes after the upgrade."""
-    pipeline.start_runner(old_python)
-    pipeline.require_flowing()
-    pipeline.require_state("running")
-    with pipeline.starting_only([]):
-        _require_refusals(pipeline)
-        _, error = run_here("jobs", "reload", str(pipeline.file), status=1)
-        assert "0.5.0" in error, error
-        pipeline.require_flowing()
-    pipeline.start_runner()
-    pipeline.stop_oldest_runner()
-    pipeline.require_flowing()
-    pipeline.require_state("running")
-
-
-def pause_with_old_standby(pipeline: Pipeline, old_python: Path) -> None:
-    """The standby ignores the pause, so the status must no longer claim one."""
-    pipeline.start_runner(old_python)
-    _pause(pipeline)
-    pipeline.require_still()
-    pipeline.stop_oldest_runner()
-    pipeline.require_flowing()
-    pipeline.require_state("running")
-    _require_refusals(pipeline)
-
-
-def _require_refusals(pipeline: Pipeline) -> None:
-    for name, reader in pipeline.readers.items():
-        for action in ("pause", "restart"):
-            _, error = run_here("-b", reader.site.servers, "jobs", action, name, status=1)
-            assert "earlier release" in error, error
 
 
 def _pause(pipeline: Pipeline) -> None:

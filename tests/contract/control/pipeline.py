@@ -49,10 +49,10 @@ class Pipeline:
 
     # --- what the operator does ---
 
-    def start_runner(self, python: str | Path = sys.executable) -> None:
+    def start_runner(self) -> None:
         """Start one more runner, and wait until each of its jobs is active or a standby."""
         log = self.world.directory / f"runner-{len(self._logs)}.log"
-        command = [str(python), "-P", "-m", "raftlog_cli", "jobs", "run", str(self.file)]
+        command = [sys.executable, "-P", "-m", "raftlog_cli", "jobs", "run", str(self.file)]
         command += ["-b", self.world.site.servers]
         runner = start_process(command, log, variables=self._variables)
         self.runners.append(runner)

@@ -17,7 +17,6 @@ from tests.contract.readers import READERS
 from tests.contract.table import EXACT
 from tests.contract.world import World
 from tests.pipelines.jobs.capture.fixtures import installed
-from tests.released.releases import python_of
 from tests.waiting import WAIT_S
 
 from . import events
@@ -26,7 +25,6 @@ from .pipeline import Pipeline
 Event: TypeAlias = Callable[[Pipeline], None]
 Opener: TypeAlias = Callable[..., Pipeline]
 
-RELEASE_WITHOUT_REQUESTS: Final = "cb729b94"  # 0.5.0
 KINDS: Final = ("filter", "delta_append", "mirror_same", "capture")
 APPLICATIONS: Final = ("group", "queue", "later", "ordered")  # These readers are not jobs.
 VARIANTS: Final = tuple(row for row in READERS if row not in KINDS + APPLICATIONS)
@@ -85,20 +83,6 @@ def test_jobs_obey_and_stay_exact(
     rows: Sequence[str], runner_count: int, chosen: Sequence[Event], open_pipeline: Opener
 ) -> None:
     live_through(open_pipeline(rows), chosen, runner_count=runner_count)
-
-
-@pytest.mark.parametrize(
-    "rows",
-    [pytest.param(CHEAPEST, id="mirror", marks=LONG), pytest.param(KINDS, id="all", marks=SOAK)],
-)
-def test_an_old_runner_ignores_requests(
-    rows: Sequence[str], open_pipeline: Opener, tmp_path: Path
-) -> None:
-    old_python = python_of(RELEASE_WITHOUT_REQUESTS, tmp_path)
-    pipeline = open_pipeline(rows)
-    events.requests_to_old_runner(pipeline, old_python)
-    events.pause_with_old_standby(pipeline, old_python)
-    assert "Traceback" not in pipeline.logs()
 
 
 @LONG

@@ -18,12 +18,10 @@ UNIFORM = Facts(
     health={1: HealthReport(release=NEW), 2: HealthReport(release=NEW)},
 )
 MIXED = Facts(
-    broker_settings={1: OF_RAFTLOG, 2: OF_RAFTLOG, 3: OF_RAFTLOG, 4: OF_RAFTLOG, 5: {}},
+    broker_settings={1: OF_RAFTLOG, 2: OF_RAFTLOG, 5: {}},
     health={
         1: HealthReport(release=NEW),
         2: HealthReport(release=NEWER),
-        3: HealthReport.parse("{}"),
-        4: HealthReport(),  # So old that it has no report at all.
         5: HealthReport(),
     },
 )
@@ -33,12 +31,11 @@ def test_one_version_takes_one_line() -> None:
     assert list(version_notes(UNIFORM)) == [f"brokers 1, 2 run {NEW}"]
 
 
-def test_commits_earlier_releases_and_kafka_are_told_apart() -> None:
+def test_commits_and_kafka_are_told_apart() -> None:
     assert list(version_notes(MIXED)) == [
         "the brokers run different versions:",
         f"broker 1 runs {NEW}",
         f"broker 2 runs {NEWER}",
-        "brokers 3, 4 run raftlog before 0.2.0",
         "broker 5 runs Apache Kafka",
     ]
 

@@ -243,7 +243,7 @@ def test_an_offline_edge_pauses_its_mirror_and_tells_the_centre_later(
 
 @pytest.mark.parametrize(
     ("name", "run"),
-    [("earlier", Run()), ("plain", Run(work_id="1")), ("READ", Run(file="/jobs.toml"))],
+    [("plain", Run(work_id="1")), ("READ", Run(file="/jobs.toml"))],
 )
 def test_a_job_that_takes_no_requests_gets_none(brokers: Brokers, name: str, run: Run) -> None:
     StatusWriter(brokers).write(replace(ENDED, name=name, state="running", run=run))

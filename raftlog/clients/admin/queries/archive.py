@@ -57,7 +57,7 @@ def archive_reports(brokers: Brokers) -> dict[int, ArchiveReport | None]:
 def ask(brokers: Brokers, node: int, question: str, *, wait_s: float) -> ArchiveAnswer | None:
     """Return a broker's answer, which is pending if it takes longer than `wait_s`.
 
-    Return None if the broker has no archive, or is of an earlier release. Raises ClientError.
+    Return None if the broker has no archive. Raises ClientError.
     """
     deadline_s = monotonic_s() + wait_s
     # This loop needs no sleep, because the broker pauses before a pending answer.
@@ -76,7 +76,7 @@ def order(brokers: Brokers, node: int, what: str) -> None:
     resource = Resource(BROKER, str(node))
     error = alter_configs(brokers, {resource: [Change(ORDER, SET, what)]})[resource]
     if error is not None and UNKNOWN_BROKER_CONFIG in str(error):
-        raise ClientError(f"broker {node} is of an earlier release, which can't do this")
+        raise ClientError(f"broker {node} runs Apache Kafka, which can't do this")
     if error is not None:
         raise error
 

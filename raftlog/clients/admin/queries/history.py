@@ -83,7 +83,7 @@ class HistoryReader:
     def _ask(self) -> Any:
         """Ask the last broker that has answered, and then the others.
 
-        A broker may run an older release, or may wait in vain for a controller.
+        A broker may run Apache Kafka, or may wait in vain for a controller.
         """
         if self._cluster_id is None and not is_raftlog(self._brokers):
             raise _no_history("only raftlog shows its metadata log to clients")
@@ -112,8 +112,6 @@ class HistoryReader:
             raise
         except Unreachable:
             response = self._send_again(node_id)
-        if response.error_code == Code.UNSUPPORTED_VERSION:
-            raise _no_history("its active controller runs raftlog 0.6.0 or older")
         check(response.error_code)
         return response
 
@@ -123,7 +121,7 @@ class HistoryReader:
         return client.request_unadvertised(ApiKey.RAFTLOG_READ_HISTORY, VERSION, request)
 
     def _send_again(self, node_id: int | None) -> Any:
-        """Tell a broker that has stopped from an older one, which closes the connection, too."""
+        """Tell a broker that has stopped from one of Kafka, which closes the connection, too."""
         client = self._brokers.client(node_id)
         try:
             return self._send(node_id)
@@ -135,5 +133,5 @@ class HistoryReader:
             if again.server != client.server:
                 raise
             raise _no_history(
-                f"the broker at {client.address} runs raftlog 0.6.0 or older"
+                f"the broker at {client.address} runs Apache Kafka"
             ) from None

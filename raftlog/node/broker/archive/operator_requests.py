@@ -64,7 +64,7 @@ class OperatorRequests:
             return
         what, _, preview_id = order.partition(" ")
         if what not in self._work_of_orders:
-            raise InvalidRequest(f"{names.UNKNOWN_ORDER} {order!r}.")
+            raise InvalidRequest(f"The archive knows no order {order!r}.")
         shown = self._previews.get(preview_id) if preview_id else None
         if not self._questions.begin_again(names.FREED, partial(self._work_of_orders[what], shown)):
             raise InvalidRequest("This broker is still making room in the archive.")

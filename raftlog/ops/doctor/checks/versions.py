@@ -10,10 +10,9 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from ..facts import RAFTLOG_ONLY, Facts
+from ..facts import Facts
 from ..findings import listed, verb
 
-EARLIER_RELEASE: Final = "raftlog before 0.2.0"
 KAFKA: Final = "Apache Kafka"
 
 
@@ -28,17 +27,11 @@ def version_notes(facts: Facts) -> Iterator[str]:
     if not facts.is_raftlog or not facts.broker_settings or facts.health is None:
         return
     brokers_by_release: dict[str, list[int]] = defaultdict(list)
-    for node, settings in sorted(facts.broker_settings.items()):
+    for node in sorted(facts.broker_settings):
         report = facts.health.get(node)
         if report is None:  # The broker has stopped since it sent its settings.
             continue
-        if report.release:
-            release = report.release
-        elif RAFTLOG_ONLY in settings:
-            release = EARLIER_RELEASE
-        else:
-            release = KAFKA
-        brokers_by_release[release].append(node)
+        brokers_by_release[report.release or KAFKA].append(node)
 
     if len(brokers_by_release) > 1:
         yield "the brokers run different versions:"

@@ -22,9 +22,9 @@ from raftlog.pipelines.jobs.runtime.reloading import OUTCOME_S_MAX, Reload
 # Enough for a slow stop in an earlier reload and in this one.
 WAIT_S_MAX: Final = 2 * STOP_TIMEOUT_S + OUTCOME_S_MAX + 20
 POLL_S: Final = 0.1
-WHY_UNREACHABLE: Final = (
-    "A runner of raftlog 0.5.0 or earlier can't reload: restart it once. If it runs as another "
-    "user or as a service, repeat this command as that user, or use `systemctl reload`"
+OTHER_USER: Final = (
+    "If it runs as another user or as a service, repeat this command as that user, or use "
+    "`systemctl reload`"
 )
 
 
@@ -45,7 +45,7 @@ def file_running_in(*directories: Path) -> Path:
         raise InvalidArgument(f"several files of jobs run here; choose one: {commands}")
     advice = f"For another file: {commands}" if running else "Name its file, or give --dir"
     where = " or ".join(str(each.absolute()) for each in directories)
-    raise ClientError(f"no runner answers for a file in {where}. {advice}. {WHY_UNREACHABLE}")
+    raise ClientError(f"no runner answers for a file in {where}. {advice}. {OTHER_USER}")
 
 
 def reload_runners(file: Path) -> Iterator[tuple[int, Reload]]:
@@ -87,9 +87,9 @@ def _no_runner(file: Path) -> ClientError:
     if file.name == JOBS_FILE and (process := process_of(file.parent)) is not None:
         return ClientError(
             f"`raftlog up` runs in {file.parent} (process {process}), but does not answer. "
-            f"{WHY_UNREACHABLE}"
+            f"{OTHER_USER}"
         )
-    return ClientError(f"no runner answers for {file} on this machine. {WHY_UNREACHABLE}")
+    return ClientError(f"no runner answers for {file} on this machine. {OTHER_USER}")
 
 
 def _mailboxes(file: Path, role: Role) -> list[Address]:

@@ -49,19 +49,15 @@ WRONG_OPTIONS_STATUS: Final = 2  # Such a process can only print its reason, and
 
 
 class Start(NamedTuple):
-    """What a process learns from its runner, besides its job. See `run_job`.
-
-    After an upgrade, a runner of an earlier release may give only the first field.
-    """
+    """What a process learns from its runner, besides its job. See `run_job`."""
 
     crash: str | None
-    probation_s: float = 0
-    has_home: bool = False
-    parent_id: int | None = None
-    wants_outcome: bool = False
+    probation_s: float
+    has_home: bool
+    parent_id: int
 
     def is_orphan(self) -> bool:
-        return self.parent_id not in (None, os.getppid())
+        return self.parent_id != os.getppid()
 
 
 def run_processes(
@@ -203,7 +199,7 @@ class _Runner:
         the old fingerprint would match again, although the job runs something else.
         """
         found = None
-        with suppress(Exception):  # Even an import that fails after an upgrade must end no job.
+        with suppress(Exception):  # Even an import that fails must end no job.
             found = self._read(self._children.keys() - {name}).fingerprints.get(name)
         if found != self._fingerprints[name]:
             self._fingerprints[name] = None
@@ -219,7 +215,7 @@ class _Runner:
                 file = JobFile()
             file.mistakes += _query_mistakes(self._path, file)
             file.refuse_mistakes()
-        except Exception as error:  # Even an import that fails after an upgrade must end no job.
+        except Exception as error:  # Even an import that fails must end no job.
             set_environment(before)
             self._log(self._path.name, f"not reloaded: {error}")
             return Reload(error=str(error))
@@ -353,7 +349,7 @@ class _Child:
         self._launcher = launcher
         self._log = log
         self._redact = Redaction(job)
-        self._next = Start(None, has_home=has_home, parent_id=os.getpid(), wants_outcome=True)
+        self._next = Start(crash=None, probation_s=0, has_home=has_home, parent_id=os.getpid())
         self._started_s = time.monotonic()
         self._crash_count = 0  # In this series.
         self._last_line = ""

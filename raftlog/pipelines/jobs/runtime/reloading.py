@@ -20,6 +20,6 @@ class Reload:
     stopped: list[str] = field(default_factory=list)
     unchanged: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    # Of each job that was started or restarted. A runner of 0.6.0 gives none.
+    # Of each job that was started or restarted.
     outcomes: dict[str, Outcome] = field(default_factory=dict)
     error: str | None = None
