@@ -7,7 +7,7 @@ avro_reader.py      decodes Avro
 avro_writer.py      encodes Avro
 avro_unions.py      decides which branch of a union a value means
 avro_logical.py     times, durations and decimals
-avro_earlier.py     Avro as earlier releases printed it, for filters
+avro_alternative.py a second JSON form of Avro, which filters match too
 avro_container.py   the header and the blocks of an Avro file
 protobuf.py         one Protobuf schema, and the choice of its message
 protobuf_reader.py  decodes Protobuf

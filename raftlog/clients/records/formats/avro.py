@@ -7,7 +7,7 @@ from functools import cached_property
 
 from raftlog.clients.registry.formats.avro import Avro as AvroSchema
 
-from .avro_earlier import EarlierReader, may_differ, starts_with_length
+from .avro_alternative import AlternativeReader, may_differ, starts_with_length
 from .avro_reader import Reader
 from .avro_unions import Types
 from .avro_writer import Writer
@@ -28,13 +28,13 @@ class Avro:
     def to_json(self, data: bytes) -> bytes:
         return self._read(Reader, data)
 
-    def to_earlier_json(self, data: bytes) -> bytes:
-        """Return the value as earlier releases have printed it."""
-        return self._read(EarlierReader, data)
+    def to_alternative_json(self, data: bytes) -> bytes:
+        """Return the value in the second form that filters match."""
+        return self._read(AlternativeReader, data)
 
     @cached_property
-    def has_earlier_json(self) -> bool:
-        """False if `to_earlier_json` is always the same as `to_json`."""
+    def has_alternative_json(self) -> bool:
+        """False if `to_alternative_json` is always the same as `to_json`."""
         return may_differ(self.root, self.types)
 
     def may_have_length(self, data: bytes) -> bool:

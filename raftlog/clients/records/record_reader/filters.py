@@ -10,7 +10,7 @@ from raftlog.base.text import exact_json
 from raftlog.base.text.decoding import encode_argument
 from raftlog.base.text.spelling import Spelling, as_option
 from raftlog.clients.client.errors import ClientError, InvalidArgument, as_invalid_argument
-from raftlog.clients.records.text.record_types import Consumed, Respelled
+from raftlog.clients.records.text.record_types import Consumed, WithAlternative
 
 from .conditions import Alternatives, parse_conditions
 from .field_names import FieldNames
@@ -62,9 +62,9 @@ def _all_of(conditions: Sequence[Callable[[Consumed], bool]]) -> Callable[[Consu
 
 
 def _in_any_form(is_met: Callable[[Consumed], bool]) -> Callable[[Consumed], bool]:
-    """Return a condition that also matches the JSON that earlier releases printed for a record."""
+    """Return a condition that also matches the alternative JSON of a record."""
     return lambda record: (
-        is_met(record) or (isinstance(record, Respelled) and is_met(record.earlier()))
+        is_met(record) or (isinstance(record, WithAlternative) and is_met(record.alternative()))
     )
 
 
@@ -140,8 +140,8 @@ def _having(
 
 
 def _documents_of(record: Consumed) -> list[Any]:
-    """Return the value as its current and its earlier JSON. Raises ValueError, RecursionError."""
+    """Return the value as its printed and its alternative JSON. Raises ValueError, RecursionError."""
     documents = [exact_json.loads(record.value or b"")]
-    if isinstance(record, Respelled):
-        documents.append(exact_json.loads(record.earlier().value or b""))
+    if isinstance(record, WithAlternative):
+        documents.append(exact_json.loads(record.alternative().value or b""))
     return documents

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from raftlog.clients.client.errors import ClientError
 from raftlog.clients.records.text.input_formats import Refuse, take_or_raise
-from raftlog.clients.records.text.record_types import Consumed, Record, Respelled
+from raftlog.clients.records.text.record_types import Consumed, Record, WithAlternative
 
 from .codec import Codec, Part, SchemaId, Unconvertible, frame_of, header_of
 
@@ -67,18 +67,18 @@ class Decoder:
         if record.topic in self._without_subjects:
             self._subjects |= self._subjects_of(record.topic)
             self._without_subjects.discard(record.topic)
-        earlier: dict[str, Callable[[], bytes]] = {}
+        alternatives: dict[str, Callable[[], bytes]] = {}
         if self.has_key_schema(record):
-            record = self._decoded(record, "key", earlier)
-        record = self._decoded(record, "value", earlier)
+            record = self._decoded(record, "key", alternatives)
+        record = self._decoded(record, "value", alternatives)
         # A tombstone gets the mark, too, so that a copy can be refused at its first record.
         if not record.is_decoded and subject_of(record.topic, "value") in self._subjects:
             record = record._replace(is_decoded=True)
-        if not earlier:
+        if not alternatives:
             return record
-        respelled = Respelled(*record)
-        respelled.conversions = earlier
-        return respelled
+        result = WithAlternative(*record)
+        result.conversions = alternatives
+        return result
 
     def _starts_again(self, record: Consumed) -> bool:
         """Note a record. Return True if it is new, although its offset is 0 or has gone back."""
@@ -117,9 +117,9 @@ class Decoder:
         return {part: frame.schema_id for part, frame in frames.items() if frame is not None}
 
     def _decoded(
-        self, record: Consumed, part: Part, earlier: dict[str, Callable[[], bytes]]
+        self, record: Consumed, part: Part, alternatives: dict[str, Callable[[], bytes]]
     ) -> Consumed:
-        """Decode one part. If earlier releases printed it differently, note how in `earlier`."""
+        """Decode one part. If it has a second JSON form, note how to get it in `alternatives`."""
         data = getattr(record, part)
         subject = subject_of(record.topic, part)
         if data is None:
@@ -140,9 +140,9 @@ class Decoder:
 
         assert frame is not None
         schema: Any = self._codec.format(frame.schema_id)
-        if hasattr(schema, "to_earlier_json"):  # Only Avro has an earlier form.
-            if schema.has_earlier_json:
-                earlier[part] = partial(schema.to_earlier_json, frame.payload)
+        if hasattr(schema, "to_alternative_json"):  # Only Avro has a second form.
+            if schema.has_alternative_json:
+                alternatives[part] = partial(schema.to_alternative_json, frame.payload)
             if schema.may_have_length(frame.payload):
                 self._report(record, (part, frame.schema_id, LENGTH), f"the {part} {LENGTH}")
         if part == "key":

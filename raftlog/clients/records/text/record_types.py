@@ -60,12 +60,12 @@ class Consumed(NamedTuple):
     is_decoded: bool = False  # It was read with a registry, and it or its topic has a schema.
 
 
-class Respelled(Consumed):
-    """A decoded record that earlier releases may have printed in another way."""
+class WithAlternative(Consumed):
+    """A decoded record with a second JSON form, which filters match too."""
 
-    # Functions that return the earlier form of "key" and "value". Only a filter calls them.
+    # Functions that return the second form of "key" and "value". Only a filter calls them.
     conversions: Mapping[str, Callable[[], bytes]] = MappingProxyType({})
 
-    def earlier(self) -> Consumed:
+    def alternative(self) -> Consumed:
         texts = {part: convert() for part, convert in self.conversions.items()}
         return self._replace(key=texts.get("key", self.key), value=texts.get("value", self.value))

@@ -1,4 +1,4 @@
-"""Decodes Avro as earlier releases printed it, so that existing filters still match.
+"""Decodes Avro to a second JSON form, which filters match as well as the printed one.
 
 In that form, a value in a union never has the name of its branch, a uuid is in lower case, and a
 small decimal has an exponent.
@@ -21,7 +21,7 @@ from .values import varint_at, zigzag
 PLAIN_SCALE_MAX: Final = 6  # Python writes smaller numbers with an exponent.
 
 
-class EarlierReader(Reader):
+class AlternativeReader(Reader):
     def _value(self, avro: AvroType, depth: int) -> Any:
         value = super()._value(avro, depth)
         if _is_uuid(avro):
@@ -36,7 +36,7 @@ class EarlierReader(Reader):
 
 
 def may_differ(root: AvroType, types: Types) -> bool:
-    """True if `EarlierReader` and `Reader` may return different values for this schema."""
+    """True if `AlternativeReader` and `Reader` may return different values for this schema."""
     seen = {root}
     waiting = [root]
     while waiting:
