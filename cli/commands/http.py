@@ -53,9 +53,7 @@ def http(
     ] = 8082,
     listen: Annotated[
         str,
-        typer.Option(
-            "--listen", metavar="ADDRESS", help="The address for senders; 0.0.0.0: all."
-        ),
+        typer.Option("--listen", metavar="ADDRESS", help="The address for senders; 0.0.0.0: all."),
     ] = "127.0.0.1",
     objects: Annotated[
         bool,

@@ -1,6 +1,6 @@
 """Runs the commands of `results/commands.toml` in the current directory, and prints their results.
 
-Earlier releases run this file too, so it uses only names that all of them have.
+The last release runs this file too, so it uses only public names.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 REPOSITORY = Path(__file__).parents[2]
-# The oldest is first.
+# The oldest is first. The data of each must open, and a rolling upgrade starts from the last.
 RELEASES = (
     "c3a7cdd",
     "e174a637",

@@ -1,6 +1,6 @@
-"""Committed offsets with their topic id. The sample never changes: later releases must read it.
+"""Offsets with their topic id, and a provisional one. Later releases must read these samples.
 
-It has the keys and values of two records of `__consumer_offsets`, in hexadecimal.
+They have the keys and values of records of `__consumer_offsets`, in hexadecimal.
 """
 
 import uuid
@@ -23,4 +23,12 @@ def test_the_topic_id_is_read_with_and_without_metadata():
     assert with_metadata == (
         OffsetKey("billing", "orders", 1),
         OffsetValue(7, -1, "köln", 1799059611047, topic_id=TOPIC_ID),
+    )
+
+
+def test_a_provisional_offset_is_told_from_a_commit():
+    line = (Path(__file__).with_name("provisional-offset-1") / "records.tsv").read_text().strip()
+    assert decode(*map(bytes.fromhex, line.split("\t"))) == (
+        OffsetKey("billing", "orders", 2),
+        OffsetValue(9, -1, "", 1799059611050, topic_id=TOPIC_ID, is_provisional=True),
     )

@@ -1,9 +1,9 @@
-"""Commands give the results that they gave in earlier releases. JSON may have more fields.
+"""Commands give the results that they gave in the last release. JSON may have more fields.
 
-`results/COMMIT.jsonl` has what a release itself printed. Record a new release, or all of them after
-a change to `results/commands.toml`:
+`results/COMMIT.jsonl` has what that release itself printed. Record it for a new release, and after
+adding a command to `results/commands.toml`:
 
-    PYTHONPATH=. python tests/released/test_results.py COMMIT...
+    PYTHONPATH=. python tests/released/test_results.py COMMIT
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any
 import command_results
 import pytest
 from command_results import RESULTS, SCRIPT
-from releases import python_of
+from releases import RELEASES, python_of
 from stored_cluster import ENVIRONMENT, reduced
 
 
@@ -31,12 +31,13 @@ def today(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
 
 @pytest.mark.parametrize("command", SCRIPT["commands"], ids=lambda command: command["run"])
 def test_a_command_keeps_its_result(command: dict[str, Any], today: dict[str, Any]) -> None:
-    corrected = command.get("corrected", {})
-    files = [path for path in RESULTS.glob("*.jsonl") if path.stem not in corrected]
-    assert files, "no release has a result to compare with"
-    for path in files:
-        expected = dict(map(json.loads, path.read_bytes().splitlines()))[command["run"]]
-        assert reduced(today[command["run"]], expected) == expected, path.stem
+    def without_removed(fields: dict[str, Any]) -> dict[str, Any]:
+        return {name: fields[name] for name in fields if name not in command.get("removed", ())}
+
+    lines = (RESULTS / f"{RELEASES[-1]}.jsonl").read_bytes().splitlines()
+    recorded = dict(json.loads(line, object_hook=without_removed) for line in lines)
+    expected = command.get("corrected", recorded[command["run"]])
+    assert reduced(today[command["run"]], expected) == expected
 
 
 def record(release: str) -> None:
@@ -48,5 +49,5 @@ def record(release: str) -> None:
 
 
 if __name__ == "__main__":
-    for commit in sys.argv[1:]:
-        record(commit)
+    (commit,) = sys.argv[1:]
+    record(commit)

@@ -1,8 +1,8 @@
 """The public interface stays compatible.
 
 It consists of the commands, options and settings, and the names and arguments of `raftlog` and
-`raftlog.testing`. What one release offers works in all later ones. `surface.txt` has one line for
-each promise. If this test fails because something is new, add it with:
+`raftlog.testing`. `surface.txt` has one line for each promise. A line goes only together with an
+upgrade step in the changelog. If this test fails because something is new, add it with:
 
     PYTHONPATH=scripts python tests/released/test_surface.py
 """

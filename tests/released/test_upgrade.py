@@ -12,9 +12,13 @@ import sys
 from pathlib import Path
 
 import pytest
+from stored_cluster import ENVIRONMENT, PORTS_PER_NODE
+from stored_nodes import rows_of
 
+from raftlog.ops.local.ports import free_ports
 from raftlog.testing import histories
 from tests.released.releases import RELEASES, python_of
+from tests.waiting import WAIT_S, eventually
 
 # A run takes about a minute, and its own waits end earlier with a better message.
 RUN_TIMEOUT_S = 600.0
@@ -31,6 +35,12 @@ do = "upgrade"
 do = "downgrade"
 nodes = 1
 """
+JOBS = """
+[lake]
+sink = "orders"
+delta = "lake"
+interval = "1s"
+"""
 
 pytestmark = pytest.mark.long
 
@@ -38,6 +48,46 @@ pytestmark = pytest.mark.long
 @pytest.fixture
 def former_python(tmp_path: Path) -> Path:
     return python_of(RELEASES[-1], tmp_path)
+
+
+def test_a_machine_stops_for_its_upgrade_and_its_rollback(
+    former_python: Path, tmp_path: Path
+) -> None:
+    """`down` comes before each installation, because `up` and its runner start modules by name."""
+    port = free_ports(PORTS_PER_NODE)[0]
+    servers = f"127.0.0.1:{port}"
+    directory = tmp_path / "raftlog-data"
+    table = directory / "lake"
+
+    def run(python: Path | str, *arguments: str, stdin: str = "") -> None:
+        done = subprocess.run(
+            [python, "-P", "-m", "raftlog_cli", "--timeout", f"{WAIT_S}", *arguments],
+            input=stdin,
+            cwd=tmp_path,
+            env=ENVIRONMENT,
+            capture_output=True,
+            text=True,
+            timeout=RUN_TIMEOUT_S,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    def copied() -> list[int]:
+        return [row["n"] for row in rows_of(table)] if any(table.glob("_delta_log/*.json")) else []
+
+    up = ("up", "--detach", "--no-console", "--nodes", "1", "--base-port", str(port))
+    for number, python in enumerate((former_python, sys.executable, former_python)):
+        run(python, *up)
+        try:
+            run(python, "-b", servers, "produce", "orders", stdin=json.dumps({"n": number}))
+            if number == 0:
+                (directory / "jobs.toml").write_text(JOBS, encoding="utf-8")
+                run(python, "jobs", "reload")
+            eventually(lambda number=number: number in copied(), "the sink to copy the record")
+        finally:
+            run(python, "down")
+    assert copied() == [0, 1, 2]
+    assert "Traceback" not in (directory / "jobs.log").read_text(encoding="utf-8")
 
 
 def test_nodes_are_replaced_one_by_one(former_python: Path, tmp_path: Path) -> None:

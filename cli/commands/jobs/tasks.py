@@ -46,7 +46,7 @@ COMMAND_MODULES: Final = {
 # These options of the commands are not allowed as keys.
 NO_KEYS: Final = ("json", "version", "traceback", "yes", "force", "name", "print-set-up")
 TABLES_KEY: Final = "tables"  # A capture has these arguments after its database.
-CLUSTER_KEYS: Final = frozenset(("bootstrap-server", "client-config", "config", "profile"))
+CLUSTER_KEYS: Final = frozenset(("bootstrap-server", "client-config", "profile"))
 
 
 def checked_file(path: Path, given: Given, skipped: Collection[str] = ()) -> JobFile:

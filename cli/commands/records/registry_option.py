@@ -34,6 +34,7 @@ def open_registry(session: Session, url: str) -> SchemaRegistry:
         import raftlog.clients.records.schemas.registry  # noqa: F401
     if url == FROM_PROPERTIES and f"{PREFIX}url" not in session.properties:
         raise InvalidArgument(
-            f"--registry {FROM_PROPERTIES} needs {PREFIX}url in the client properties; see --client-config"
+            f"--registry {FROM_PROPERTIES} needs {PREFIX}url in the client properties; "
+            "see --client-config"
         )
     return registry_access.open_registry(session, url)

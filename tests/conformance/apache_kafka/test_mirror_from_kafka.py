@@ -531,7 +531,9 @@ def test_an_application_moves_while_the_mirror_and_nodes_are_killed(kafka, tmp_p
         # The way back. The records get new offsets, so the group continues at the end.
         kafka.run("topics", "delete", ORDERS, INVOICES, "--yes")
         kafka.run("profile", "add", "old")
-        run_here("-b", cluster.bootstrap_servers, "--client-config", str(login), "profile", "add", "new")
+        run_here(
+            "-b", cluster.bootstrap_servers, "--client-config", str(login), "profile", "add", "new"
+        )
         back = ("--from", "new", "--to", "old", "--schemas", "--to-registry", old_registry)
         run_here("mirror", "shop.*", *back, "--until-end", "--timeout", "60")
         kafka.run("groups", "reset-offsets", GROUP, "--topic", ORDERS, "--to-latest", "--execute")

@@ -342,7 +342,12 @@ def test_following_a_table(cluster: Cluster) -> None:
     send(cluster, "shop.public.items", json.dumps({"op": "c", "before": None, "after": {"id": 1}}))
     names: dict[str, Any] = {"print": enough}
     with pytest.raises(Enough) as printed:
-        run_example(read_page("clients", section="follow-a-postgresql-table-with-kafka-connect"), "shop.public.items", cluster, names)
+        run_example(
+            read_page("clients", section="follow-a-postgresql-table-with-kafka-connect"),
+            "shop.public.items",
+            cluster,
+            names,
+        )
     names["consumer"].close()
     assert printed.value.args == ("c", None, "->", {"id": 1})
 

@@ -75,7 +75,15 @@ def running(directory: Path, *arguments: str) -> Iterator[dict[str, Any]]:
 
 def cli(config: Path, *arguments: str, stdin: str = "", status: int = 0) -> str:
     return "".join(
-        run_here("--timeout", "60", "--client-config", str(config), *arguments, stdin=stdin, status=status)
+        run_here(
+            "--timeout",
+            "60",
+            "--client-config",
+            str(config),
+            *arguments,
+            stdin=stdin,
+            status=status,
+        )
     )
 
 
@@ -252,7 +260,10 @@ def check_schema_permissions(admin: Path, url: str) -> None:
     cli(admin, "configs", "set", "broker", "default", "schema.registry.acls.enable=false")
     wait_for(lambda: "orders-value" in ask(anna, "GET", "/subjects"), "the setting")
     doctor = subprocess.run(
-        [*CLI, "--client-config", str(admin), "doctor"], capture_output=True, text=True, timeout=TIMEOUT_S
+        [*CLI, "--client-config", str(admin), "doctor"],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
     )
     assert "schema.registry.acls.enable=true" in doctor.stdout
 

@@ -20,7 +20,9 @@ from tests.waiting import WAIT_S, eventually
 
 pytestmark = [pytest.mark.failover, pytest.mark.long]
 
-BEGINNING, THREE_NODES, ONE_NODE, SECURE = read_page("several-machines", section="grow-from-one-machine-to-three").split("\n## ")
+BEGINNING, THREE_NODES, ONE_NODE, SECURE = read_page(
+    "several-machines", section="grow-from-one-machine-to-three"
+).split("\n## ")
 UP = "raftlog up --detach --no-console --dir /srv/shop"
 CLIENT = "raftlog -b north:9092"
 

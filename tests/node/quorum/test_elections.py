@@ -5,7 +5,6 @@ A voter that can win is not delayed.
 
 from __future__ import annotations
 
-import pytest
 from voter_bench import Bench, Sent, led
 
 

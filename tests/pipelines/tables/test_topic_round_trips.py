@@ -68,9 +68,9 @@ def test_each_way_to_send_has_both_partitioners(
     run_here("produce", topics[2], "-K", ":", "--partitioner", "java", stdin=lines)
     assert (
         "no effect"
-        not in run_here("produce", topics[3], "-K", ":", "--client-config", str(properties), stdin=lines)[
-            1
-        ]
+        not in run_here(
+            "produce", topics[3], "-K", ":", "--client-config", str(properties), stdin=lines
+        )[1]
     )
     write(topics[4], frame, key="id")
     assert [places_in(admin, topic) for topic in (levels, *topics[:4])] == [java_places(3)] * 5

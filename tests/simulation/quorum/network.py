@@ -65,9 +65,7 @@ class Network:
             )
             self._world.turn_soon(node)
 
-    def _opened(
-        self, node: Any, voter: Voter, peer: int, hasten_s: float | None
-    ) -> None:
+    def _opened(self, node: Any, voter: Voter, peer: int, hasten_s: float | None) -> None:
         assert node.identity is not None
         if (
             node.identity.has_met(voter.journal.voters.in_force, node.node_id)

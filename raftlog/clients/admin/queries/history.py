@@ -132,6 +132,4 @@ class HistoryReader:
             again.supported_versions()
             if again.server != client.server:
                 raise
-            raise _no_history(
-                f"the broker at {client.address} runs Apache Kafka"
-            ) from None
+            raise _no_history(f"the broker at {client.address} runs Apache Kafka") from None

@@ -140,7 +140,7 @@ def _having(
 
 
 def _documents_of(record: Consumed) -> list[Any]:
-    """Return the value as its printed and its alternative JSON. Raises ValueError, RecursionError."""
+    """Return the value in each of its JSON forms. Raises ValueError, RecursionError."""
     documents = [exact_json.loads(record.value or b"")]
     if isinstance(record, WithAlternative):
         documents.append(exact_json.loads(record.alternative().value or b""))

@@ -24,7 +24,6 @@ from collections.abc import Callable, Container, Generator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeAlias
 
-
 from raftlog.base.config.node import Settings
 from raftlog.base.ids import DIRECTORY_UNASSIGNED, NO_NODE, NodeId, TopicId
 from raftlog.node.core.controller.assignments import Assignment, assignment_of, completed, without

@@ -17,7 +17,9 @@ from tests.manual_pages import blocks
 from .captures import Pipeline
 from .versions import ci_on_newest, ci_on_oldest
 
-(GRANTS,) = (text for kind, text in blocks(read_page("capture", section="copy-a-database")) if kind == "sql")
+(GRANTS,) = (
+    text for kind, text in blocks(read_page("capture", section="copy-a-database")) if kind == "sql"
+)
 COLUMNS = "(id int PRIMARY KEY, n int)"
 ROWS = "INSERT INTO @ VALUES (1, 1), (2, 2)"
 PLAIN = f"CREATE TABLE @ {COLUMNS}; {ROWS}"

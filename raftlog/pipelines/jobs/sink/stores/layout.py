@@ -26,7 +26,7 @@ from raftlog.clients.records.schemas.declared_types import Place as Place
 from raftlog.pipelines.tables.changes.layout import ChangeLayout
 from raftlog.pipelines.tables.columns import HEADERS, KEY
 from raftlog.pipelines.tables.declared import Declared
-from raftlog.pipelines.tables.formats.places import simple_types, type_at, with_type_at
+from raftlog.pipelines.tables.formats.places import type_at, with_type_at
 from raftlog.pipelines.tables.formats.types import (
     DECIMAL_DIGITS_MAX,
     FIELDS_MAX,
