@@ -16,7 +16,7 @@ from mypy.types import Type
 
 PARTITION_MODULE: Final = "raftlog.node.broker.replication.partitions.partition"
 # Only code in such a package or module may assign the fields of its classes.
-OWNERS: Final = ("raftlog.node.storage.log.log", PARTITION_MODULE)
+OWNERS: Final = ("raftlog.node.storage.log", PARTITION_MODULE)
 # The fast paths set these for each request, where a call is too costly. They decide nothing about
 # durability.
 OPEN_FIELDS: Final = frozenset(
