@@ -5,9 +5,9 @@ records the brokers, topics, partitions, leaders and in-sync replicas. The parti
 records. Each partition has one leader, and its followers fetch from it.
 
 This is the map of the tree. A folder imports only from the folders below it in the map, and its own
-`__init__.py` says what it holds and where to start reading. Packages marked PURE there use no
-clock, socket, file or task. docs/internals/architecture.md follows one failover through Raft and
-replication. The commands are in cli/, outside this tree.
+`__init__.py` says what it holds and where to start reading. A package that is marked PURE in such a
+list uses no clock, socket, file or task. docs/internals/architecture.md follows one failover
+through Raft and replication. The commands are in cli/, beside this package.
 
     testing/      a whole cluster inside a test: pytest fixtures, virtual time, simulated faults
     ops/          runs, watches and repairs clusters: up, doctor, console, chaos, restore
@@ -21,12 +21,12 @@ Beside these folders:
     api.py           `Admin`, which combines the clients with the doctor
     types.py         the public types that `Admin` takes and returns
     compile.py       builds the compiled modules
-    build_hooks.py   writes the commit and the small build of them into a wheel
+    build_hooks.py   writes the commit and some compiled modules into a wheel
     docs/            the manual
 
 Three words are used throughout. `rng` is a source of random numbers. A decider is a pure function
-that answers a request with the records to commit. A driver is a module outside core/ that does the
-I/O which a pure module asks for.
+that answers a request with the records to commit. A driver is a module outside node/core/ that does
+the I/O which a pure module asks for.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """What the node and the tools share. It imports nothing from the other folders.
 
 Start with protocol/ for Kafka's messages, or with environment.py for how time, disk and network
-reach a node. Each package imports only from those below it in this list.
+reach a node. Each entry imports only from those below it in this list.
 
 protocol/        PURE: encodes and decodes API messages and record batches
 config/          the settings of a node, a topic and a group
@@ -14,7 +14,7 @@ lateness.py      PURE: the age of a reader's oldest due record, and when that is
 codes.py         the numbers of Kafka's APIs and errors
 ids.py           type aliases, reserved ids and the names of internal topics
 errors.py        the exceptions of a node, with their Kafka error codes
-text/            parses and formats text: encodings, property files, times, addresses
+text/            parses and formats text: encodings, CSV, JSON, property files, times, addresses
 compiled.py      lets a node load compiled versions of its busiest modules
 system/          what differs between Linux, macOS and Windows
 grouping.py      groups values by a key

@@ -4,8 +4,9 @@ Start with client/session.py for a connection's settings, or with admin/topics.p
 Each package imports only from those below it in this list.
 
 records/      produces and consumes records; codecs for Avro, Protobuf and JSON Schema
+              records/text/ converts the lines, CSV and JSON of `produce` and `consume`
 registry/     the schema registry, which stores its schemas in the topic `_schemas`
 admin/        the admin operations: topics, configs, groups, ACLs, reassignments
-children/     starts and keeps child processes, for `raftlog up` and the runners of jobs
+children/     starts and restarts child processes, for `raftlog up` and the runners of jobs
 client/       connections and logins to any Kafka cluster; finds leaders and coordinators
 """

@@ -25,6 +25,10 @@ network/      TCP connections, TLS and SASL
 storage/      partition logs on disk, compaction, and the object stores of the archive
 core/         PURE: the decisions that broker/, controller/ and storage/ carry out
 
+Most subjects have their rules in core/, and their I/O in a folder of the same name. For example,
+core/replication/ computes the high watermark and the ISR for broker/replication/, and
+core/controller/ chooses the leaders of partitions for controller/.
+
 The archive is a bucket or a directory that holds records outside the brokers' disks. It has a
 folder in each layer: core/archive/ (formats and decisions), storage/archive/ (reading objects) and
 broker/archive/ (uploads and fetches).

@@ -1,6 +1,6 @@
 """The private request that reads the metadata log as events.
 
-node/core/metadata/events.py makes them.
+node/core/metadata/events.py builds the events.
 
 Brokers answer RaftlogReadHistory, but do not advertise it: some clients fail at an unknown API.
 The events travel as JSON, so that a later release can add kinds and fields.

@@ -1,7 +1,10 @@
 """Iterators whose items arrive in groups, such as the lines of a block.
 
-A reader that knows the groups takes them with `groups_of`, and so runs no code for each item. All
-other readers see an ordinary iterator.
+`grouped` returns an ordinary iterator of single items. A caller that can process a whole group at
+once passes that iterator to `groups_of`, and so avoids running Python code for each item. Both
+share one position in the input, so no item is returned twice.
+
+This is unrelated to base/grouping.py, which groups values by a key.
 """
 
 from __future__ import annotations
@@ -16,11 +19,14 @@ G = TypeVar("G")
 
 class _Grouped(chain[Any]):
     groups: Iterator[Any]
-    begun: list[Iterator[Any]]  # Its only element has the items that are left of the latest group.
+    begun: list[Iterator[Any]]  # One element: an iterator over the rest of the current group.
 
 
 def grouped(groups: Iterable[G], items_of: Callable[[G], Iterable[T]]) -> Iterator[T]:
-    """Return the items of all groups. `items_of` must also take a single item as a group."""
+    """Return an iterator over the items of all groups. `items_of` returns the items of one group.
+
+    `items_of` must also accept a single item, because `groups` may come from `groups_of`.
+    """
     rest = iter(groups)
     begun: list[Iterator[T]] = [iter(())]
 
@@ -35,10 +41,18 @@ def grouped(groups: Iterable[G], items_of: Callable[[G], Iterable[T]]) -> Iterat
 
 
 def groups_of(items: Iterable[Any]) -> Iterator[Any]:
-    """Return the items that are left: in groups if they come from `grouped`, and else singly."""
+    """Return the rest of `items` as a mixture of single items and whole groups.
+
+    If `items` comes from `grouped`, the rest of a partly read group comes first, item by item, and
+    the unread groups follow whole. Any other iterable gives only single items.
+    """
     return chain(items.begun[0], items.groups) if isinstance(items, _Grouped) else iter(items)
 
 
 def fused(items: Iterable[T]) -> Iterator[T]:
-    """Return an iterator that stays at its end, unlike a terminal. It keeps the groups."""
+    """Return an iterator that never reads `items` again once they have ended.
+
+    A terminal would wait for more input if it were read again after Ctrl-D. `groups_of` still
+    finds the groups in the result.
+    """
     return items if isinstance(items, _Grouped) else chain(items)

@@ -140,7 +140,7 @@ class GroupAdmin(Connected):
             self._delete_group(one_name(group, "group"))
 
     def _delete_group(self, group: str) -> None:
-        """pipeline/group_deletion.py overrides this, to guard what depends on the group."""
+        """Overridden in pipelines/pipeline/group_deletion.py to guard what depends on the group."""
         queries.delete_group(self._brokers, group)
 
     def remove_members(

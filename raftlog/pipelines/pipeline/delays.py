@@ -1,6 +1,6 @@
 """PURE: the part of the verdict that judges a job by the age of its oldest due record.
 
-raftlog/base/lateness.py has the rule, which is the same for workers. Nothing is due while a job is
+base/lateness.py has the rule, which is the same for workers. Nothing is due while a job is
 paused, or after it has ended on purpose.
 """
 

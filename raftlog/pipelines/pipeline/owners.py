@@ -69,8 +69,8 @@ from .status import read_statuses
 GroupKind: TypeAlias = Literal["consumer", "throwaway", "queue", "sink", "sql", "copy", "internal"]
 
 NAMED_BY_JOB: Final = (JOB_TOPIC_PREFIX, CAPTURE_TOPIC_PREFIX)
-# Readers that pass deletes on commit this. See pipelines/jobs/query/position.py and
-# pipelines/jobs/sink/progress.py.
+# Readers that forward deletes store this with their committed offsets.
+# See pipelines/jobs/query/position.py and pipelines/jobs/sink/progress.py.
 CAUGHT_UP: Final = re.compile(r'"caught_up_ms":([1-9]\d{0,18})')
 # The reason, the partition and the problem of a mirror topic's stop. See
 # pipelines/jobs/mirror/losses.py.

@@ -164,9 +164,8 @@ class BrokerLifecycle:
         self._on_registered = on_registered
         self._on_predecessor = on_predecessor
         self._wants_fence = wants_fence
-        self.wants_reports = (
-            False  # From the controller's last response: see base/protocol/links.py.
-        )
+        # From the controller's last response: see base/protocol/links.py.
+        self.wants_reports = False
         self._refused_ms: int | None = None  # Since when the controller refuses the epoch.
         self._is_duplicate = False  # The controller says that another process has this id.
         self.broker_epoch: BrokerEpoch = NO_BROKER_EPOCH

@@ -28,7 +28,8 @@ from raftlog.node.core.metadata.records import RESOURCE_BROKER
 RETENTION: Final = "log.retention.ms"
 # The cluster-wide configs that the controller stores although nobody has chosen them. Kafka and
 # earlier releases read them as numbers. This release knows them by the leading zero and skips
-# them, so that they never override a node's own settings. See controller/cluster_defaults.py.
+# them, so that they never override a node's own settings.
+# See node/core/controller/cluster_defaults.py.
 UNCHOSEN: Final[Mapping[str, str]] = {RETENTION: "-01", AUTO_REPLICATION: f"0{REPLICATION_MAX}"}
 
 

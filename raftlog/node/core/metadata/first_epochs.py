@@ -1,7 +1,8 @@
-"""The first leader epochs of topics that are created again. See `controller/first_epochs.py`.
+"""The first leader epochs of topics that are created again.
 
-They are stored as configs of the metadata topic, by the names of the deleted topics. Every release
-keeps configs in its snapshots, and no request can read or change these.
+node/core/controller/first_epochs.py chooses them. They are stored as configs of the metadata topic,
+by the names of the deleted topics. Every release keeps configs in its snapshots, and no request can
+read or change these.
 """
 
 from __future__ import annotations

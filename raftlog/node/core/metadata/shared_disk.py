@@ -1,8 +1,8 @@
 """Decides when the leader's flush is enough, because all replicas of a partition share its disk.
 
 Invariant: each committed record is on disk in the log of an assigned replica. After a power cut,
-all replicas report, and the most complete log wins: the second proof of `controller/recovery.py`.
-These rules keep that true:
+all replicas report, and the most complete log wins: see the second proof in
+node/core/controller/recovery.py. These rules keep that true:
 
 - A log withdraws its claim to be durable, on disk, before it skips a flush: see `LogReports`.
 - A follower flushes until it has a record of the current leader epoch on disk. So a cut undoes no

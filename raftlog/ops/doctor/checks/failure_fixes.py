@@ -1,6 +1,6 @@
 """PURE: the commands that remove the cause of a job's error.
 
-pipelines/jobs/runtime/failures.py finds it.
+pipelines/jobs/runtime/failures.py finds that cause.
 
 All values come from a stored report, which is not trusted. So each is quoted, and none may be a
 wildcard or an option. Without its values, a command is left out.

@@ -17,4 +17,14 @@ alter_partition.py     asks the controller to change ISRs
 joiners.py             stops waiting for a follower that was about to join the ISR
 disk_syncs.py          the fsyncs that acknowledgements wait for
 successor.py           asks the controller to let another replica lead
+
+These terms are used here:
+
+target    One partition of a fetch request, with its offset and its size limit.
+parked    A parked fetch waits for new records, until its `max_wait_ms` ends.
+cold      A cold target can't be read at once, usually because it is not in the page cache.
+range     A `FileRange`: records that stay in their file, and are sent from there with zero-copy.
+copy      Records that are read into memory, instead of being sent as a range.
+checked   The broker has checked the batches for damage before it sends them.
+turn      One iteration of the event loop.
 """

@@ -1,8 +1,8 @@
 """Checks each partition of a fetch, and reads it from the page cache. Nothing here waits.
 
 Nearly all fetches need no more than this. A partition that can't be read at once, within the
-memory and the time of this turn of the event loop, is left to cold_reads.py. A consumer's fetch
-that has some records already is answered with those.
+memory and the time of this turn of the event loop, is left to cold_reads.py. But a consumer's fetch
+that already has some records does not wait for memory: it is answered with those records.
 
 `read_all` handles every case. `read_range` is a shortcut for a consumer that catches up, and
 `read_in_step` for a follower that is in sync.
@@ -64,7 +64,7 @@ from raftlog.node.storage.reads.consumer_reads import (
 OK: Final = ErrorCode.none
 # Empty batches are removed from larger reads in slices.
 FILTERED_AT_ONCE_BYTES_MAX: Final = 16 * 1024
-# The batches of one fetch that are checked on the event loop. They take about 3 ms.
+# At most this many batches of one fetch are checked on the event loop. That takes about 3 ms.
 CHECKED_AT_ONCE_MAX: Final = 2000
 
 

@@ -74,7 +74,7 @@ COLD_TARGETS_PER_SLICE: Final = 8  # Read in one turn of the event loop.
 # is cached, Linux reads ahead at the cost of the thread that asks. If that happened in every fetch,
 # the event loop would need twice the time for a MiB.
 READ_AHEAD_BYTES: Final = 8 * 1024 * 1024
-CHECKED_PARTS_MAX: Final = 4  # So many parts of checked ranges are in memory at most.
+CHECKED_PARTS_MAX: Final = 4  # At most this many parts of ranges are in memory for a check.
 
 
 class ColdReads:
@@ -219,7 +219,7 @@ class ColdReads:
             minimum_one_batch = is_first and reserved_bytes >= needed_bytes
             if not reserved_bytes and not minimum_one_batch:
                 return partition.fetched(b"")
-            # Count it before the read, because other fetches go on while this one waits for a disk.
+            # Count it before the read, because other fetches run while this one waits for a disk.
             self._turns.spend(reserved_bytes)
             fetched = await self._load_copy(
                 partition,

@@ -40,7 +40,7 @@ from raftlog.node.broker.replication.partitions.read_types import (
 from raftlog.node.core.replication.fetch_sessions import PARTITIONS_PER_FETCH_MAX
 from raftlog.node.core.replication.throttle import Throttle
 
-TARGETS_PER_STEP: Final = 25  # In a large fetch. With records, they take a millisecond.
+TARGETS_PER_STEP: Final = 25  # Of a large fetch. Reading this many takes about a millisecond.
 
 
 class FetchService:
@@ -92,7 +92,7 @@ class FetchService:
         If the fetch must wait, `waiter` is parked in its place, if given.
         """
         indexes = range(len(fetch.targets))
-        # A session's fetch never has that many.
+        # A fetch within a session never has so many targets.
         if len(indexes) > PARTITIONS_PER_FETCH_MAX:
             fetch.future = asyncio.get_running_loop().create_future()
             self._background.spawn(self._read_in_slices(fetch, indexes, is_first_pass=True))

@@ -1,7 +1,9 @@
 """Records the progress of followers, which moves the high watermark and expands the ISR.
 
 A follower's fetch offset says that it has all earlier records. Both the general path and the fast
-path of in_sync_fetches.py pass that offset to `FollowerProgress.note_fetch`.
+path of in_sync_fetches.py pass that offset to `FollowerProgress.note_fetch`. Both first make sure
+that the follower's log does not diverge from the leader's. node/core/replication/leader.py has the
+rules for the high watermark and the ISR.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from raftlog.node.core.replication.leader import LeaderState
 
 
 class FollowerProgress:
-    """Joins the fetches of followers to the partitions that this broker leads."""
+    """Updates the high watermark and the ISR of a partition when a follower fetches it."""
 
     def __init__(self, hosted: HostedPartitions, clock: Clock, isr_changes: IsrChanges) -> None:
         self._hosted = hosted

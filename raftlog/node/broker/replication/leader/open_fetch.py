@@ -45,7 +45,7 @@ class Fetch(Waiter):
     def __init__(
         self, limits: FetchLimits, targets: Sequence[FetchTarget], resume: Callable[[Fetch], None]
     ) -> None:
-        """`resume` is called when a parked fetch has waited long enough."""
+        """`resume` is called when a parked fetch has enough new records, or its wait ends."""
         super().__init__(limits)
         self.limits = limits
         self.targets = targets
@@ -124,6 +124,6 @@ class Fetch(Waiter):
 
 
 def release(limits: FetchLimits, records: Records) -> None:
-    """Return the memory of records that are not going to be sent."""
+    """Give back to the connection the memory of records that will not be sent."""
     if limits.memory is not None and len(records) and not isinstance(records, FileRange):
         limits.memory.add_response(-len(records))

@@ -47,7 +47,7 @@ class ReadResults:
         self._clock = clock
         self._throttle = throttle
         self._on_storage_error = on_storage_error
-        # True if other brokers may lead its partitions by now.
+        # True if this broker has lost the controller, so others may lead its partitions by now.
         self.is_cut_off: Callable[[], bool] = lambda: False
 
     def is_held_back(self, partition: Partition, limits: FetchLimits, target: FetchTarget) -> bool:

@@ -59,8 +59,7 @@ class FetchLimits(Struct, frozen=True, kw_only=True):
 
     `rack` is the consumer's rack, "" if it has none. It is None before v11: such consumers read
     from leaders only. With `takes_ranges`, the `records` of a result may be a FileRange. See
-    node/storage/reads/zero_copy.py. Records that are copied are charged to `memory`, if there is
-    one.
+    node/storage/reads/zero_copy.py. Copied records are charged to `memory`, if there is one.
     """
 
     wait_ms_max: int

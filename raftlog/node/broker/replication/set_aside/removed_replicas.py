@@ -50,8 +50,7 @@ class RemovedReplicas:
                 async with asyncio.timeout(TIMEOUT_S):
                     found = await self._reads.read(node_id, partition, offsets, is_check_only=True)
             except (RaftlogError, TimeoutError):
-                # `node/core/replication/set_aside_rules.py` has the rule for replicas that may be
-                # dead.
+                # The replica may be dead. See node/core/replication/set_aside_rules.py.
                 continue
             if found.is_whole and found.error_code == ErrorCode.none:
                 return False

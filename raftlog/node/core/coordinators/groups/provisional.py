@@ -2,12 +2,15 @@
 
 Such a group would otherwise read those partitions from offset 0 after each restart and each eager
 rebalance. The coordinator can't tell it from a group that has not committed yet, so the offsets of
-both are *provisional*. One is deleted when the group still has no commit, and a member gives up
-the partition by a request of its own, which is when a client that commits would have done so.
+both are *provisional*.
 
-- If the last member leaves, the offsets of its partitions are deleted.
-- In a group that keeps running, the member must have had the partition for `READ_MS`. Rebalances
-  often follow each other so fast that no member has read anything.
+A client that commits does so before it gives up a partition. So if a member gives up a partition
+with its own request, and the group still has no commit, the group is taken to never commit. The
+partition's offset is then *spent*, and is deleted, in two cases:
+
+- The last member leaves the group.
+- The member has owned the partition for at least `READ_MS`. A shorter time proves nothing, because
+  rebalances often follow each other so fast that no member has read anything.
 
 A member that crashes sends no request, so its successor starts at offset 0.
 """
@@ -29,7 +32,9 @@ READ_MS: Final = 60_000  # Twelve times the clients' default `auto.commit.interv
 
 
 class ProvisionalOffsets:
-    """The use of provisional offsets in one shard. If this memory is lost, they only stay longer.
+    """Tracks which provisional offsets of one shard are spent.
+
+    This state is only in memory. If it is lost, the offsets are only deleted later.
 
     Attributes:
         spent: The partitions of each group whose provisional offsets are to be deleted.
@@ -37,7 +42,7 @@ class ProvisionalOffsets:
 
     def __init__(self) -> None:
         self.spent: dict[GroupId, frozenset[Place]] = {}
-        # Since when each member has had its partitions with such offsets.
+        # By group and member: since when the member has owned each partition with such an offset.
         self._since_ms: dict[GroupId, dict[str, dict[Place, int]]] = {}
 
     def forget(self, group_id: GroupId) -> None:
@@ -52,7 +57,10 @@ class ProvisionalOffsets:
         context: TurnContext,
         keeps: Callable[[Place], bool] | None,
     ) -> None:
-        """Note which partitions a member keeps. `keeps` is None if the member leaves."""
+        """Note a member's request, and mark the offsets that it makes spent.
+
+        `keeps` returns whether the member keeps a partition. It is None if the member leaves.
+        """
         group_id = group.group_id
         stored = offsets.of_group(group_id)
         if not stored or offsets.has_commits(group_id):
