@@ -18,6 +18,7 @@ While they run:
   archive_watch.py  checks that the cluster can use its archive
   side_services.py  runs the schema registry and the console (lazy_console.py)
   local_jobs.py     runs the jobs of the directory's jobs.toml
+  reload_requests.py   asks the runners of a file to read it again
   background_build.py  compiles the modules for the next start
   running.py        locks the directory, and lets another process stop the cluster
   default_record.py lets commands without an address find all nodes
