@@ -133,10 +133,11 @@ def test_in_another_source_tree_the_command_is_for_the_installed_package(
     (tmp_path / "raftlog").mkdir()
     shutil.copy(compiling.__file__, tmp_path / "raftlog")
     (tmp_path / "raftlog" / "__init__.py").write_text(f"__path__.append({str(compiled.PACKAGE)!r})")
+    base = tmp_path / "raftlog" / "base"
+    base.mkdir()
+    (base / "__init__.py").write_text(f"__path__.append({str(compiled.PACKAGE / 'base')!r})")
     # It can't remove anything.
-    (tmp_path / "raftlog" / "base" / "compiled.py").write_text(
-        "import pathlib; PACKAGE = pathlib.Path(__file__).parent"
-    )
+    (base / "compiled.py").write_text("import pathlib; PACKAGE = pathlib.Path(__file__).parents[1]")
     pretend_build(old := tmp_path / "home" / f"raftlog-{'0' * 20}")
     variables = {**os.environ, compiled.VARIABLE: str(old.parent)}
     subprocess.run(

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 import subprocess
@@ -67,6 +68,7 @@ def check_ordered_workers(servers: str, admin: Admin) -> None:
 def test_an_outage_and_a_slow_job_cost_nothing(
     servers: str, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level(logging.INFO, "raftlog.work")
     tries = []
     done = []
 
@@ -95,7 +97,8 @@ def test_an_outage_and_a_slow_job_cost_nothing(
         check_ordered_workers(servers, admin)
         check_jobs_for_later(servers, admin, "later")
     assert "the worker delays failed jobs itself" in caplog.text
-    assert "lock" not in "".join(caplog.messages)
+    warnings = [each.getMessage() for each in caplog.records if each.levelno > logging.INFO]
+    assert "lock" not in "".join(warnings)
 
 
 @pytest.mark.long
