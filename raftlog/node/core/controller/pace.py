@@ -7,11 +7,12 @@ without it are four times as fast.
 The round trips of probes fill two gaps. They stand in for a pair without writes. And a leader does
 not see how long a request lay in its socket, so a write counts as at least one round trip to it.
 
-Three things look like one slow machine, and are none:
+Four things look like one slow machine, and are none:
 
 - One busy partition. Heavy writes are compared only with writes that are about as heavy.
 - Disks that are all slow. A probe needs no disk, so it can't vouch for one that delays writes.
 - Nodes that share an overloaded machine. The busiest of them is the slowest.
+- The time before a broker has returned. Its pairs are quick only because they were measured later.
 
 A slow broker returns when it follows as closely as the others. Some causes, such as slow reads,
 show only while it leads. So it then has a probation, which doubles each time that it is slow again.
@@ -69,6 +70,8 @@ class Pace:
     def __init__(self) -> None:
         self.needs_reports = False  # True while all brokers should report their waits.
         self._probations: dict[NodeId, _Probation] = {}
+        # From when on the waits of each live broker cover a whole window. None before any is known.
+        self._comparable_ms: dict[NodeId, int] | None = None
 
     def judge(
         self, brokers: Sequence[Broker], reports: Mapping[NodeId, Report], *, now_ms: int
@@ -84,6 +87,8 @@ class Pace:
             if not self._ends_fault(broker, evidence, now_ms):
                 faults[broker.node_id] = evidence.lasting_faults(broker)
         blamed = evidence.culprit(suspects) if evidence.is_complete else frozenset()
+        if self._newcomers(brokers, now_ms) - blamed:
+            blamed = frozenset()
         is_slow_replica = evidence.has_slow_replica(blamed)
         # If the next leader is slow too, then the cause has moved with the partitions.
         if is_slow_replica or not slow:
@@ -91,6 +96,13 @@ class Pace:
                 self._begin_probation(node_id, is_slow_replica=is_slow_replica, now_ms=now_ms)
                 faults[node_id] = evidence.new_faults(node_id)
         return faults
+
+    def _newcomers(self, brokers: Sequence[Broker], now_ms: int) -> set[NodeId]:
+        """Note the live brokers, and return those that have come within the last WINDOW_MS."""
+        known = self._comparable_ms or {}
+        new_ms = now_ms if self._comparable_ms is None else now_ms + WINDOW_MS
+        self._comparable_ms = {each.node_id: known.get(each.node_id, new_ms) for each in brokers}
+        return {node_id for node_id, from_ms in self._comparable_ms.items() if now_ms < from_ms}
 
     def _begin_probation(self, node_id: NodeId, *, is_slow_replica: bool, now_ms: int) -> None:
         length_ms = 0 if is_slow_replica else PROBATION_MS

@@ -400,6 +400,27 @@ def test_a_starved_broker_is_blamed_only_if_the_others_are_not_starved(overloade
     assert cluster.run(20) == partitions
 
 
+def test_a_broker_that_has_just_returned_does_not_prove_another_one_slow():
+    """The slow writes are from a busy time before its return, and its own quick ones from after."""
+    cluster = Cluster()
+    returning = cluster.live.pop(3)
+    cluster.delay_ms[1] = 300
+    assert cluster.run(12) == UNCHANGED
+    cluster.delay_ms[1] = 0
+    cluster.live[3] = returning
+    for _ in range(15):
+        assert cluster.run(1) == UNCHANGED
+
+
+def test_a_slow_broker_is_found_within_15_s_of_the_return_of_another():
+    cluster = Cluster()
+    returning = cluster.live.pop(3)
+    cluster.run(1)
+    cluster.live[3] = returning
+    cluster.delay_ms[1] = 300
+    assert cluster.run(12) == WITHOUT_1
+
+
 def test_a_slow_node_is_stored_as_the_mild_fault_that_0_8_0_knows():
     cluster = Cluster()
     cluster.delay_ms[1] = 300
