@@ -141,8 +141,9 @@ def test_the_private_apis_are_listed_with_their_keys() -> None:
 
 
 def test_the_tagged_fields_are_listed() -> None:
-    source = text_of("base/protocol/*.py", "node/core/metadata/records.py", folder=SOURCE)
-    own_tag = r'"tag": 32\d\d\d|metadata=_(?:FLAG|BATCHES)|tag=(?:16\d\d\d|\w+_TAG)'
+    records = ("node/core/metadata/records.py", "node/core/coordinators/groups/records.py")
+    source = text_of("base/protocol/*.py", *records, folder=SOURCE)
+    own_tag = r'"tag": 32\d\d\d|metadata=_(?:FLAG|BATCHES)|tag=(?:10_000|16\d\d\d|\w+_TAG)'
     fields = set(re.findall(rf"^    (\w+): .*(?:{own_tag})", source, re.MULTILINE))
     listed = PAGE.partition("### Tagged fields")[2].partition("\n### ")[0]
     assert set(re.findall(r"`([a-z_]+)`", listed)) == fields

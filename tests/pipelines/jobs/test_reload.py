@@ -255,11 +255,11 @@ def test_an_interrupted_reload_leaves_no_idle_runner(
         assert log.start("a", 0)
 
 
-def test_a_missing_or_old_runner_is_named(file: Path) -> None:
+def test_a_missing_or_silent_runner_is_named(file: Path) -> None:
     assert "no runner answers" in run_here("jobs", "reload", status=1)[1]
     assert "no runner answers" in run_here("jobs", "reload", str(file), status=1)[1]
     with locked(Path("raftlog-data")):
-        assert "not answer. A runner of raftlog 0.5.0" in run_here("jobs", "reload", status=1)[1]
+        assert "not answer. If it runs as another" in run_here("jobs", "reload", status=1)[1]
 
 
 def test_a_deleted_mailbox_returns_and_a_dead_one_is_removed(file: Path) -> None:
