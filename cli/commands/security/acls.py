@@ -13,6 +13,7 @@ from raftlog.clients.admin.acls import (
     Acl,
     AclAdmin,
     doubtful_topics,
+    parse_operation,
     resource_text,
     resources_of,
 )
@@ -117,6 +118,8 @@ def changing(permission: Literal["allow", "deny"], help_text: str) -> Callable[.
             raise InvalidArgument(
                 "name a resource with --topic, --group, --transactional-id or --cluster"
             )
+        for operation in operations:  # A wrong name is reported without a cluster, too.
+            parse_operation(operation)
         failed: dict[Acl, ClientError] = {}
         with Brokers(session) as brokers:
             doubts = [] if yes else doubtful_topics(brokers, topic or ())

@@ -15,7 +15,6 @@ import contextlib
 import ctypes
 import errno
 import importlib
-import importlib.util
 import mmap
 import os
 import runpy
@@ -23,12 +22,15 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from importlib.util import find_spec
 from typing import Any, Final
 
+# A run that rehearses an upgrade also starts nodes of 0.8.0, which has no folder `base`.
+SYSTEM: Final = "raftlog.base.system" if find_spec("raftlog.base") else "raftlog.system"
 # The module and the name of each function that flushes. Its first argument is the descriptor.
 # `os` comes first, because raftlog's modules keep its functions when they are imported.
-FLUSHES: Final = (("os", "fsync"), ("os", "fdatasync"), ("{system}.file_systems", "sync"))
-KERNEL_FLUSH: Final = "{system}.kernel_flush"  # Its flushes run without a thread.
+FLUSHES: Final = (("os", "fsync"), ("os", "fdatasync"), (f"{SYSTEM}.file_systems", "sync"))
+KERNEL_FLUSH: Final = f"{SYSTEM}.kernel_flush"  # Its flushes run without a thread.
 POLL_S: Final = 0.02
 BLOCK_BYTES: Final = 4096
 STAT_BLOCK_BYTES: Final = 512
@@ -74,15 +76,11 @@ class FaultyDisk:
         ):
             _wrap("os", name, before)
         _replace("os", "statvfs", self._with_little_space)
-        # A run that rehearses an upgrade also starts nodes of 0.8.0, which has no folder `base`.
-        has_base = importlib.util.find_spec("raftlog.base") is not None
-        system = "raftlog.base.system" if has_base else "raftlog.system"
         for module, name in FLUSHES:
             with contextlib.suppress(AttributeError):  # Not every system has each function.
-                _wrap(module.format(system=system), name, self.hold_flush)
+                _wrap(module, name, self.hold_flush)
         with contextlib.suppress(ImportError):  # Only Linux has it.
-            kernel_flush = importlib.import_module(KERNEL_FLUSH.format(system=system))
-            self._hold_in_background(kernel_flush.KernelFlush)
+            self._hold_in_background(importlib.import_module(KERNEL_FLUSH).KernelFlush)
 
     def _hold_in_background(self, kernel_flush: Any) -> None:
         """Delay the flushes that the kernel runs. As with a real disk, the caller does not wait."""

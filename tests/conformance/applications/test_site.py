@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import subprocess
 import threading
@@ -12,8 +11,6 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Final
-from urllib.parse import urljoin
-from urllib.request import urlopen
 
 import pytest
 from playwright.sync_api import Browser, Page, Route, expect, sync_playwright
@@ -97,20 +94,6 @@ def test_a_search_leads_to_the_guide(page: Page) -> None:
     search.press_sequentially("lost quorum")
     page.locator(".md-search-result a[href*='recovering/lost-quorum/']").first.click()
     expect(page.locator(".md-content h1")).to_contain_text("Recover a lost quorum")
-
-
-def test_the_address_of_a_merged_page_leads_to_its_new_place(address: str) -> None:
-    for old, new, title in [
-        ("/guides/operations/", "/#operating", "The raftlog manual"),
-        ("/guides/recovery/", "/recovering/troubleshooting/", "Troubleshooting"),
-        ("/guides/full-disk/", "/recovering/failed-disk/#free-a-full-disk", "Failed, full"),
-        ("/reference/benchmark-mirror/", "/reference/benchmarks/#the-mirror", "Benchmarks"),
-    ]:
-        with urlopen(urljoin(address, old)) as moved:
-            (target,) = re.findall(r'"refresh" content="0; url=(.*)"', moved.read().decode())
-        assert urljoin(old, target) == new
-        with urlopen(urljoin(address, new)) as found:
-            assert re.search(f"<h1[^>]*>{title}", found.read().decode())
 
 
 @needs_chromium

@@ -462,6 +462,8 @@ def test_a_compaction_of_the_positions_ends_no_stop(topic, tmp_path, monkeypatch
     with Cluster(1, cleaning) as source, Cluster(1, cleaning) as target:
         pair = Pair(source.bootstrap_servers, target.bootstrap_servers)
         create(pair.source, topic, **COMPACTED)
+        # A target with the configs of the first source would compact the records of the other.
+        create(pair.target, "all", **{"retention.ms": "-1"})
         send(pair.source, other, 1)
         copy_directory(source, tmp_path)
         send(pair.source, topic, 2, value="lost")
