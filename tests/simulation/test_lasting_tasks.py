@@ -22,6 +22,7 @@ from tests.simulation.cluster.history import Recorder
 pytestmark = pytest.mark.usefixtures("quiet")
 
 PACKAGE = Path(raftlog.__file__).parent
+LEFT_OUT = (f"{PACKAGE}/testing/", f"{PACKAGE}/node/quorum/")
 STEADY_S = 30  # After this time, an idle cluster only has the tasks that it always has.
 
 
@@ -33,8 +34,7 @@ def tasks_of_nodes() -> list[asyncio.Task[Any]]:
         if code is None or code is repeat.__code__:  # It handles errors of its work only.
             continue
         is_ours = code.co_filename.startswith(f"{PACKAGE}/")
-        is_left_out = code.co_filename.startswith((f"{PACKAGE}/testing/", f"{PACKAGE}/quorum/"))
-        if is_ours and not is_left_out:
+        if is_ours and not code.co_filename.startswith(LEFT_OUT):
             found.append(task)
     return found
 
