@@ -3,7 +3,7 @@
 Start with jobs/runtime/ for what all jobs share, or with tables/api.py for `read` and `write`.
 Each package imports only from those below it in this list.
 
-jobs/         sinks, mirrors, change data capture, continuous SQL, HTTP inputs, and their runtime
+jobs/         sinks, mirrors, captures, queries and HTTP inputs, and their runtime
 tables/       topics as Arrow tables: `read`, `write`, SQL and files
 workers/      `work`, which runs a function for each record
 pipeline/     what a cluster stores about its jobs, and which job owns a topic or a group

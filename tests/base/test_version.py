@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import subprocess
 import sys
@@ -118,13 +117,9 @@ def test_wheels_and_source_distributions_have_the_commit(tree: Path, tmp_path: P
     pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--target"]
     subprocess.run([*pip, tools, "setuptools>=77"], check=True)
     # A few modules are enough here. scripts/wheel builds the whole package.
-    settings = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
-    without_subpackages = re.sub(r'(?m)^    "raftlog(_cli)?\.[\w.]+",\n', "", settings)
-    (tree / "pyproject.toml").write_text(without_subpackages, encoding="utf-8")
     for module in (ROOT / "raftlog").glob("*.py"):
         shutil.copy(module, tree / "raftlog")
-    for package in ("system", "text"):  # The backend imports these.
-        shutil.copytree(ROOT / "raftlog" / package, tree / "raftlog" / package)
+    shutil.copytree(ROOT / "raftlog" / "base", tree / "raftlog" / "base")  # The backend imports it.
     for name in ("README.md", "LICENSE"):
         shutil.copy(ROOT / name, tree)
     shutil.copy(ROOT / ".gitignore", tree)

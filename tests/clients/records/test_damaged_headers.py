@@ -91,7 +91,7 @@ class Broker:
             error_code=0,
             session_id=0,
             throttle_time=0,
-            responses=[Fields(topic="t", partitions=items)],
+            responses=[Fields(topic="t", topic_id=None, partitions=items)],
         )
 
     def _fetched(self, partition: int, offset: int) -> Fields:

@@ -97,7 +97,7 @@ class Script:
                 error_code=top_code,
                 session_id=0,
                 throttle_time=0,
-                responses=[Fields(topic="t", partitions=[item])],
+                responses=[Fields(topic="t", topic_id=None, partitions=[item])],
             ),
         )
 
