@@ -45,6 +45,8 @@ OFF: Final = "no"  # With this value of VARIABLE, nothing is compiled, and nodes
 CHECKSUMS: Final = "checksums"  # A file in each build. The nodes that use the build lock it.
 SMALL_SUFFIX: Final = "-small"  # Ends the name of a small build.
 SHIPPED: Final = "binaries"  # The folder in the package that holds a platform wheel's build.
+# In the package. Without the dot, setuptools would take the builds for a part of the source.
+DEFAULT_HOME: Final = Path("__pycache__", "compiled.d")
 # What a node runs, as `raftlog status` says it.
 SOURCE: Final = "source"
 PARTLY_COMPILED: Final = "partly compiled"
@@ -117,7 +119,7 @@ def is_turned_off() -> bool:
 
 def home() -> Path:
     """Return the directory that has the builds."""
-    return Path(os.environ.get(VARIABLE) or PACKAGE / "__pycache__" / "compiled")
+    return Path(os.environ.get(VARIABLE) or PACKAGE / DEFAULT_HOME)
 
 
 def build_name(package: Path = PACKAGE) -> str:

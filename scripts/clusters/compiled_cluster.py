@@ -29,7 +29,7 @@ class CompiledCluster(LocalCluster):
         Raises CompileError.
         """
         name = compiled.build_name()
-        homes = (compiled.home(), compiled.PACKAGE / "__pycache__" / "compiled")
+        homes = (compiled.home(), compiled.PACKAGE / compiled.DEFAULT_HOME)
         home = next((each for each in homes if compiled.is_whole(each / name)), HOME)
         build(home)
         CompiledCluster.home = str(home.resolve())

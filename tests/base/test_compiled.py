@@ -197,9 +197,7 @@ def test_each_change_of_the_source_or_of_python_needs_another_build(
 
 def test_the_copy_of_the_source_in_a_build_does_not_count(tmp_path: pathlib.Path) -> None:
     before = compiled.build_name(tmp_path)
-    (copy := tmp_path / "__pycache__" / "compiled" / "building-killed" / "raftlog").mkdir(
-        parents=True
-    )
+    (copy := tmp_path / compiled.DEFAULT_HOME / "building-killed" / "raftlog").mkdir(parents=True)
     (copy / "ids.py").touch()
     assert compiled.build_name(tmp_path) == before
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from raftlog.base import compiled
 from raftlog.base.version import VERSION, find_commit, release_text
 
 ROOT = Path(__file__).parents[2]
@@ -130,6 +131,9 @@ def test_wheels_and_source_distributions_have_the_commit(tree: Path, tmp_path: P
     (earlier_build / "raftlog" / "removed.py").touch()
     (earlier_build / "raftlog_cli" / "removed.py").touch()
     (earlier_build / "raftlog" / "base" / "ids.py").write_text("# Newer than its source.\n")
+    compiling = tree / "raftlog" / compiled.DEFAULT_HOME / "building-now" / "raftlog"
+    compiling.mkdir(parents=True)
+    (compiling / "removed.py").touch()
     package = build_wheel(tree, tmp_path / "from a clone", tools)
     assert find_commit(package) == commit
     assert list(package.parent.rglob("removed.py")) == []
