@@ -182,6 +182,7 @@ async def sweep(role: str, *, is_running: bool, step: int) -> None:
     while role == "single" and f"{LOG}/N-N.checkpoint" not in files_by_kind(cluster, 1):
         await cluster.create(f"early-{cluster.newest.offset}", replicas=1)
     if role == "recovered":
+        await cluster.create("after-the-snapshot", replicas=1)  # Otherwise the cut loses nothing.
         await cluster.stop(1)
         damage_file(cluster, 1, Cell(f"{LOG}/N.log", "cut"), {})
         assert await start_or_recover(cluster, 1)
