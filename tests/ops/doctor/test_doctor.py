@@ -1211,9 +1211,34 @@ def test_what_each_check_finds(name: str, is_raftlog: bool) -> None:
 
 
 def test_a_stored_default_is_the_same_in_the_spelling_of_an_earlier_release() -> None:
-    values = {1: "-1", 2: "-01", 3: "-1"}
-    settings = {node: {"log.retention.ms": Setting(value)} for node, value in values.items()}
-    assert examine(changed(broker_settings=settings)) == []
+    new = {"log.retention.ms": Setting(""), "log.retention.hours": Setting("-1")}
+    old = {"log.retention.ms": Setting("-01", "all brokers"), "log.retention.hours": Setting("168")}
+    assert examine(changed(broker_settings={1: new, 2: old, 3: new})) == []
+
+
+@pytest.mark.parametrize(
+    ("release", "source", "count"),
+    [("0.8.0", "default", 0), ("0.8.0", "file", 1), ("", "default", 1)],
+    ids=["an upgrade", "a chosen value", "Apache Kafka"],
+)
+def test_an_upgrade_may_change_a_default(release: str, source: str, count: int) -> None:
+    old = {"log.retention.hours": Setting("168", source)}
+    facts = changed(
+        broker_settings={1: {"log.retention.hours": Setting("-1")}, 2: old, 3: old},
+        health={
+            node: HealthReport(release="0.9.0" if node == 1 else release) for node in (1, 2, 3)
+        },
+    )
+    assert len(examine(facts, ignored=CHECKS.keys() - {"broker-settings"})) == count
+
+
+def test_a_setting_that_only_one_file_has_is_removed_there() -> None:
+    unset = {"log.retention.ms": Setting("")}
+    settings = {1: {"log.retention.ms": Setting("1000", "file")}, 2: unset, 3: unset}
+    (finding,) = examine(changed(broker_settings=settings))
+    (fix,) = finding.fixes
+    assert fix.command == "raftlog start -c FILE"
+    assert "remove log.retention.ms" in fix.when
 
 
 def test_a_burst_of_producer_ids_is_only_a_note() -> None:

@@ -70,6 +70,11 @@ def _groups() -> dict[str, tuple[str, ...]]:
 _GROUPS: Final[Mapping[str, tuple[str, ...]]] = _groups()
 
 
+def names_of(name: str) -> tuple[str, ...]:
+    """Return the names of a broker's setting in all its units, in the order of their precedence."""
+    return _GROUPS.get(name, (name,))
+
+
 class BrokerConfigs(Struct, frozen=True):
     """The static and dynamic settings of one broker."""
 
@@ -140,7 +145,7 @@ class BrokerConfigs(Struct, frozen=True):
         The setting's own value is first. Values of its synonyms follow if they have a lower
         priority.
         """
-        values = self.values(_GROUPS.get(key.name, (key.name,)))
+        values = self.values(names_of(key.name))
         while values and values[0].name != key.name:
             del values[0]
         return values

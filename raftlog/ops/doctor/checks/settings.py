@@ -19,11 +19,13 @@ from raftlog.base.ids import (
 )
 from raftlog.base.text.display import duration_text, iso_time, size_text
 from raftlog.base.text.shell import KAFKA_START, Word, shell_command, with_options
-from raftlog.node.core.metadata.configs import UNCHOSEN
+from raftlog.node.core.metadata.configs import UNCHOSEN, names_of
 
 from ..facts import Facts, Setting
 from ..findings import NAMED_MAX, Finding, Fix, Level, listed, some, verb
+from .nodes import start_command
 from .replicas import INTERNAL, replica_counts, replicas_wanted
+from .versions import is_upgrading
 
 # These settings should be the same on all brokers. Otherwise the result of a request depends on
 # which broker answers, leads or coordinates.
@@ -257,19 +259,17 @@ def _smaller(segment: str, retention: int) -> int:
 def check_brokers_agree(facts: Facts) -> Iterator[Finding]:
     """Report settings that differ between brokers, but should be the same."""
     brokers = {
-        node: settings
+        node: _without_stored_defaults(settings)
         for node, settings in sorted((facts.broker_settings or {}).items())
         if settings
     }
     for name in SHARED_SETTINGS:
-        values = {
-            node: _as_meant(name, settings[name])
-            for node, settings in brokers.items()
-            if name in settings
-        }
+        values = {node: settings[name] for node, settings in brokers.items() if name in settings}
         counts = Counter(setting.value for setting in values.values())
         if len(counts) < 2:
             continue
+        if is_upgrading(facts) and all(each.source == "default" for each in values.values()):
+            continue  # Only the releases' defaults differ, and the upgrade ends that.
         usual, _ = counts.most_common(1)[0]
         odd = {node: setting for node, setting in values.items() if setting.value != usual}
         differing = listed(
@@ -285,16 +285,24 @@ def check_brokers_agree(facts: Facts) -> Iterator[Finding]:
         )
 
 
-def _as_meant(name: str, setting: Setting) -> Setting:
-    """Drop the mark of a stored default, which Kafka and earlier releases show."""
-    if UNCHOSEN.get(name) == setting.value:
-        return setting._replace(value=str(int(setting.value)))
-    return setting
+def _without_stored_defaults(settings: Mapping[str, Setting]) -> dict[str, Setting]:
+    """Drop the defaults that the controller stores, and the settings that these override.
+
+    Only Kafka and earlier releases show them, and they then act like this release.
+    """
+    stored = (name for name, each in settings.items() if UNCHOSEN.get(name) == each.value)
+    dropped = {synonym for name in stored for synonym in names_of(name)}
+    return {name: each for name, each in settings.items() if name not in dropped}
 
 
 def _agree(facts: Facts, name: str, value: str, node: int, setting: Setting) -> Fix:
     if setting.source == "broker":
         return Fix(shell_command("raftlog", "configs", "unset", "broker", node, name))
+    if not value:
+        return Fix(
+            start_command(facts, of_machine=node in facts.machines),
+            f"restarts broker {node}; first stop it, and remove {name} from its settings",
+        )
     if not setting.is_fixed:
         return Fix(
             shell_command("raftlog", "configs", "set", "broker", "default", f"{name}={value}"),

@@ -22,6 +22,12 @@ def all_run(facts: Facts, release: str) -> bool:
     return all(report.release == release for report in reports)
 
 
+def is_upgrading(facts: Facts) -> bool:
+    """True if all brokers that answer are raftlog, but not of the same release."""
+    releases = {report.release for report in (facts.health or {}).values()}
+    return len(releases) > 1 and all(releases)
+
+
 def version_notes(facts: Facts) -> Iterator[str]:
     """Say what the brokers that answer run, if at least one of them is raftlog."""
     if not facts.is_raftlog or not facts.broker_settings or facts.health is None:
