@@ -56,13 +56,16 @@ def test_up_waits_for_the_nodes_of_a_killed_up(
         assert not is_locked(f"{tmp_path}/node-1/data/.lock")
 
 
-def test_down_does_not_wait_for_a_node_that_was_started_by_hand(
+def test_up_refuses_and_down_ignores_a_node_that_was_started_by_hand(
     tmp_path: Path, stop_node: Callable[[], None]
 ) -> None:
     (tmp_path / RUNNING_FILE).unlink()
-    with locked(tmp_path):
+    with pytest.raises(ClientError, match=r"node-1.data: stop its process"), locked(tmp_path):
         pass
     assert stop_cluster(tmp_path) is None
+    stop_node()
+    with locked(tmp_path):
+        pass
 
 
 def test_a_look_at_the_lock_is_not_taken_for_a_running_up(tmp_path: Path) -> None:

@@ -45,7 +45,7 @@ def locked(directory: Path) -> Iterator[FileIdentity]:
 
     Yield the lock's file, which tells whether the directory is still in its place.
 
-    Raises ClientError if another `raftlog up` uses it.
+    Raises ClientError if another `raftlog up`, or a node, uses it.
     """
     with file_errors(directory):
         directory.mkdir(parents=True, exist_ok=True)
@@ -64,6 +64,11 @@ def locked(directory: Path) -> Iterator[FileIdentity]:
         file.write(str(os.getpid()))
         file.flush()
         _wait_for_nodes(directory, Status())
+        if held := _data_in_use(directory):
+            raise ClientError(
+                f"a node that `raftlog up` has not started still uses {held}: stop its process, "
+                "and repeat this command"
+            )
         (directory / RUNNING_FILE).write_bytes(b"")
         try:
             yield lock
@@ -144,10 +149,10 @@ def _wait_for_nodes(directory: Path, status: Status) -> bool:
         return False
     deadline_s = time.monotonic() + WAIT_S_MAX
     has_waited = False
-    while held := next(filter(is_locked, directory.glob(LOCKS_OF_NODES)), None):
+    while held := _data_in_use(directory):
         if time.monotonic() > deadline_s:
             raise ClientError(
-                f"`raftlog up` was killed, and a node still uses {held.parent} after "
+                f"`raftlog up` was killed, and a node still uses {held} after "
                 f"{WAIT_S_MAX:.0f} s: stop its process"
             )
         has_waited = True
@@ -156,6 +161,11 @@ def _wait_for_nodes(directory: Path, status: Status) -> bool:
     with contextlib.suppress(OSError):
         (directory / RUNNING_FILE).unlink()
     return has_waited
+
+
+def _data_in_use(directory: Path) -> Path | None:
+    """Return the data directory of a node that is running, or None."""
+    return next((lock.parent for lock in directory.glob(LOCKS_OF_NODES) if is_locked(lock)), None)
 
 
 def write_services(directory: Path, services: Mapping[str, str]) -> None:
