@@ -177,12 +177,15 @@ def _hint_for(context: Any, option: str) -> str | None:
     # Kafka's tools choose the action with an option, as in `kafka-topics --list`.
     if option[2:] in getattr(context.command, "commands", ()):
         return f"Use `{context.command_path} {option[2:]}`"
-    names = context.command_path.split()[1:]
+    return hint_for_option(option, context.command_path.split()[1:], _options_of(context))
+
+
+def hint_for_option(option: str, names: Sequence[str], own: set[str]) -> str | None:
+    """Return the hint for an unknown option of the command with these names and `own` options."""
     for hints in (HINTS.get(" ".join(names), {}), HINTS.get(names[0], {}) if names else {}):
         for options, hint in hints.items():
             if option in options.split():
                 return hint
-    own = _options_of(context)
     for options, hint in GENERAL_HINTS.items():
         if option in options.split() and own >= set(re.findall(r"--[\w-]+", hint)):
             return hint

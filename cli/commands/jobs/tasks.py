@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, chdir
 from dataclasses import replace
@@ -34,6 +35,7 @@ from raftlog.pipelines.pipeline.problems import Cause
 
 from ...command import command
 from ...common_options import Given, add_common_options
+from ...hints import hint_for_option
 
 # The module of each kind. Its function of that name has the options, and returns a Task.
 COMMAND_MODULES: Final = {
@@ -173,7 +175,7 @@ def _arguments_of(job: Job, parser: Any) -> list[str]:
         if key == job.kind or (is_capture and key == TABLES_KEY):
             continue
         if key not in options:
-            raise InvalidArgument(f"unknown key {quoted_with_hint(key, options)}")
+            raise InvalidArgument(f"unknown key {_with_hint(key, job.kind, options)}")
         words += _words_of(key, value, options[key])
     subjects = job.values[job.kind]
     if isinstance(subjects, bool):
@@ -184,6 +186,13 @@ def _arguments_of(job: Job, parser: Any) -> list[str]:
             raise InvalidArgument('a capture needs capture = "URL" and tables = ["public.orders"]')
         subjects = [*subjects, *tables]
     return [*words, "--", *map(with_variables, subjects)]
+
+
+def _with_hint(key: str, kind: str, keys: Collection[str]) -> str:
+    """Quote an unknown key, and name the one that its command would advise, or a similar one."""
+    hint = hint_for_option(f"--{key}", [kind], {f"--{each}" for each in keys}) or ""
+    meant = next((each for each in re.findall(r"--([\w-]+)", hint) if each in keys), None)
+    return f"{key!r} (did you mean {meant!r}?)" if meant else quoted_with_hint(key, keys)
 
 
 def _words_of(key: str, value: Value, option: TyperOption) -> list[str]:

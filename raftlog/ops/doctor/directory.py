@@ -456,6 +456,8 @@ def _without_any_identity(
             "only if the disk is lost: this is the only controller, "
             "so the cluster starts without topics, and other brokers set theirs aside"
         )
+    if not all(place.is_dir() for place in directories):
+        when += "; create the directory first"
     same = "".join(f" The same holds for {place}." for place in others)
     return Damage(
         f"the log directory {first} is {'empty' if first.is_dir() else 'missing'}",

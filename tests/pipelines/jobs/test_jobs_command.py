@@ -73,6 +73,8 @@ def running(file: str, log: Path) -> Iterator[Process]:
         (SINK + "intervall = 1", "unknown key 'intervall' (did you mean 'interval'?)"),
         ('[a]\nmirror = "t"\nfrom = "a:1"', "Missing option '--to'"),
         ('[a]\nmirror = "promote"\nfrom = "a:1"\nto = "b:1"', "can't be a job"),
+        (SINK + 'config = "a"', "unknown key 'config' (did you mean 'client-config'?)"),
+        ('[a]\nhttp = "t"\nhost = "::1"', "unknown key 'host' (did you mean 'listen'?)"),
         (SINK + "help = true", "unknown key 'help'"),
         (SINK + 'interval = "soon"', "job lake: Invalid value for '--interval'"),
         (SINK + "interval = [1, 2]", "interval takes one value"),
