@@ -786,7 +786,7 @@ class Survey:
 
 def _is_all_text(data: pa.BinaryArray) -> bool:
     """True if all values are UTF-8 without a zero byte."""
-    if pc.match_substring(data, "\0").true_count:
+    if pc.match_substring_regex(data, r"\x00").true_count:  # Far faster than `match_substring`.
         return False
     _, invalid_rows = as_text(data)
     return not invalid_rows
