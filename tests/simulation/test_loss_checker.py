@@ -32,9 +32,11 @@ class Cluster:
 
     def __init__(self) -> None:
         self.disks = {1: {LOG: batches(0, 1, 2)}, 2: {LOG: batches(0, 1, 2)}, 3: {}}
+        self.objects = {}
         self.losses = Losses(
             lambda: [(node_id, content_of(files)) for node_id, files in self.disks.items()],
             lambda *_: (1, 2),
+            lambda: self.objects,
         )
         self.losses.acknowledged = {self.losses.new_value(ORDERS): offset for offset in range(3)}
 
@@ -145,3 +147,14 @@ def test_a_disk_that_ignores_case_keeps_the_first_spelling() -> None:
     files.exchange("/a", disk)
     assert files.list("/a") == ["orders-0"]
     assert files.read("/a/ORDERS-0/file") == b"tea"
+
+
+@pytest.mark.parametrize("is_archived", [False, True])
+def test_a_replica_stands_only_for_records_that_the_archive_has(is_archived: bool) -> None:
+    cluster = Cluster()
+    cluster.losses.are_tiered = True
+    cluster.disks[2] = {f"orders-0/{3:020}.log": b""}
+    cluster.objects["first.log"] = batches(0, 1, 2) if is_archived else batches(0, 1)
+    with cluster.losses.destroying():
+        cluster.disks[1] = {}
+    assert cluster.losses.destroyed == (set() if is_archived else {b"2"})

@@ -38,16 +38,18 @@ class Place(NamedTuple):
 class Losses:
     """`disks` returns each disk that still exists, with the id of its node.
 
-    `replicas` returns the nodes that should host a partition now.
+    `replicas` returns the nodes that should host a partition now, and `objects` the archive's.
     """
 
     def __init__(
         self,
         disks: Callable[[], Iterable[tuple[int, Content]]],
         replicas: Callable[[str, int], Iterable[int]],
+        objects: Callable[[], Mapping[str, bytes]] = dict,
     ) -> None:
         self._disks = disks
         self._replicas = replicas
+        self._objects = objects
         self._sent: dict[bytes, Place] = {}
         self.acknowledged: dict[bytes, int] = {}  # The offset of each value.
         self.destroyed: set[bytes] = set()  # A fault took the last copy.
@@ -101,6 +103,7 @@ class Losses:
         """
         in_logs = Counter[bytes]()
         aside = set[bytes]()
+        archived = self._archived() if self.are_tiered else {}
         for node_id, content in self._disks():
             in_logs.update(
                 value
@@ -109,30 +112,33 @@ class Losses:
                 for value in values
             )
             aside.update(*content.aside.values())
-            for value, offset in self._archived().items() if self.are_tiered else ():
+            for value, offset in archived.items():
                 name = self._sent[value][:2]
                 if offset < content.starts.get(name, 0) and node_id in self._replicas(*name):
                     in_logs[value] += 1
         return in_logs, aside
 
     def _archived(self) -> dict[bytes, int]:
-        """Return the offset of each record that the archive can have.
+        """Return the offset of each record that the archive has.
 
         After an unclean election, a later record can take the offset of an acknowledged one.
         """
         newest = {(self._sent[value], offset): value for value, offset in self.acknowledged.items()}
-        return {value: offset for (_, offset), value in newest.items()}
+        stored = self._values_in_objects()
+        return {value: offset for (_, offset), value in newest.items() if value in stored}
 
-    def check(
-        self,
-        read: Mapping[Place, list[Stored]],
-        *,
-        are_elections_clean: bool,
-        objects: Mapping[str, bytes] | None = None,
-    ) -> list[str]:
+    def _values_in_objects(self) -> set[bytes]:
+        return {
+            record.value
+            for key, content in self._objects().items()
+            if key.endswith(".log")
+            for record in records_in(content)
+        }
+
+    def check(self, read: Mapping[Place, list[Stored]], *, are_elections_clean: bool) -> list[str]:
         """Return the problems.
 
-        `read` is what a consumer got from each partition. Records in the archive's `objects` count
+        `read` is what a consumer got from each partition. Records in the archive's objects count
         as set aside.
         """
         aside = [
@@ -140,13 +146,7 @@ class Losses:
             for node_id, content in self._disks()
             for path, values in content.aside.items()
         ]
-        kept = set().union(*(values for _, _, values, _ in aside))
-        kept.update(
-            record.value
-            for key, content in (objects or {}).items()
-            if key.endswith(".log")
-            for record in records_in(content)
-        )
+        kept = self._values_in_objects().union(*(values for _, _, values, _ in aside))
         out_of_reach = self._gone_from_logs.union(
             *(values for node_id, _, values, _ in aside if node_id in self.displaced)
         )

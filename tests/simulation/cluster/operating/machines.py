@@ -57,7 +57,7 @@ class Machines(FragileCluster):
         )
         self._plan = plan
         self._ports = dict(self._ports)
-        self.losses = Losses(self.contents, self._replicas)
+        self.losses = Losses(self.contents, self._replicas, lambda: self.store.objects)
         self.losses.are_tiered = plan.local_bytes is not None
         self.log_dirs: dict[int, tuple[str, ...]] = {}
         # Disks that are not mounted now, by their machine and mount point.

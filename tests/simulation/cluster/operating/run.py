@@ -118,7 +118,7 @@ class Run:
         finally:
             cluster.wake_all()
         cluster.failures += cluster.losses.check(
-            self._read, are_elections_clean=self._are_elections_clean, objects=cluster.store.objects
+            self._read, are_elections_clean=self._are_elections_clean
         )
 
     def replay(
