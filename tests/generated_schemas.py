@@ -93,14 +93,17 @@ class AvroSchema:
     """A random Avro schema, and values for it.
 
     Values have the form that fastavro takes, with the stored form of logical types and the name of
-    each branch.
+    each branch. Avro allows a `fixed_size_min` of 0, but fastavro refuses such a schema.
     """
 
-    def __init__(self, rng: Random) -> None:
+    def __init__(self, rng: Random, *, fixed_size_min: int = 1) -> None:
         self._rng = rng
+        self._fixed_size_min = fixed_size_min
         self._named: dict[str, Any] = {}
         self.schema = self._union(0) if rng.random() < 0.3 else self._record(0)
         self.text = json.dumps(self.schema)
+        # fastavro refuses to write a `uuid` string that is not a UUID, but other writers do not.
+        self.text_for_fastavro = self.text.replace(', "logicalType": "uuid"', "")
 
     def _type(self, depth: int) -> Any:
         kind = self._rng.choice(
@@ -127,12 +130,10 @@ class AvroSchema:
                 "precision": 38,
                 "scale": self._rng.choice((0, 2, 38)),
             }
-            return self._define(
-                {"type": kind}
-                | self._rng.choice(
-                    ({"size": 2}, {"size": 0}, {"size": 12, "logicalType": "duration"}, decimal)
-                )
-            )
+            shortest = {"size": self._fixed_size_min}
+            duration = {"size": 12, "logicalType": "duration"}
+            details = self._rng.choice(({"size": 2}, shortest, duration, decimal))
+            return self._define({"type": kind} | details)
         kind = self._rng.choice(PRIMITIVES)
         if kind not in LOGICAL or self._rng.random() < 0.5:
             return kind

@@ -64,13 +64,25 @@ def test_avro(seed: int) -> None:
     for _ in range(20):
         schema = AvroSchema(rng)
         part = rng.choice(("key", "value"))
-        serialize = AvroSerializer(client(), Stored(schema.text, "AVRO"), conf=BY_TOPIC)
+        serialize = AvroSerializer(
+            client(), Stored(schema.text_for_fastavro, "AVRO"), conf=BY_TOPIC
+        )
         codec = codec_of("AVRO", schema.text)
         for _ in range(10):
             data = serialize(schema.value(), SerializationContext("t", part))
             assert again(codec, data, part) == data, (schema.text, codec.decode(data))
             refused += is_refused(codec, damaged(rng, data))
     assert refused
+
+
+def test_avro_with_a_fixed_type_of_size_0() -> None:
+    """Avro allows it. fastavro does not, so the random schemas lack it."""
+    nothing = {"type": "fixed", "name": "Nothing", "size": 0}
+    fields = [{"name": "bare", "type": nothing}, {"name": "optional", "type": ["null", "Nothing"]}]
+    codec = codec_of("AVRO", json.dumps({"type": "record", "name": "Row", "fields": fields}))
+    for branch in (b"\0", b"\2"):
+        data = b"\0\0\0\0\1" + branch
+        assert again(codec, data, "value") == data
 
 
 def is_counted_alike(message: Any) -> bool:

@@ -26,7 +26,7 @@ def test_records_of_random_schemas(tmp_path: Path) -> None:
         class_path = built_with_maven(tmp_path / "avro", JARS, SOURCES / "avro")
     except Skipped as reason:
         pytest.skip(f"Avro for Java is not tested: {reason}")
-    texts = [AvroSchema(Random(seed)).text for seed in range(1000)]
+    texts = [AvroSchema(Random(seed), fixed_size_min=0).text for seed in range(1000)]
     done = subprocess.run(
         [*JVM, "-cp", class_path, "RandomRecords"],
         input="\n".join(texts),

@@ -296,7 +296,8 @@ class UsualAvroSchema(AvroSchema):
 
 
 def avro_of(schema: AvroSchema) -> bytes:
-    fastavro.schemaless_writer(file := BytesIO(), schema.schema, schema.value())
+    written = json.loads(schema.text_for_fastavro)
+    fastavro.schemaless_writer(file := BytesIO(), written, schema.value())
     return file.getvalue()
 
 
@@ -313,6 +314,18 @@ def test_avro(seed: int) -> None:
             for number in rng.choices(range(len(versions)), k=15)
         ]
         check(rng, values, "AVRO", [version.text for version in versions])
+
+
+def test_avro_with_a_fixed_type_of_size_0() -> None:
+    """Avro allows it. fastavro does not, so the random schemas lack it."""
+    nothing = {"type": "fixed", "name": "Nothing", "size": 0}
+    fields = [
+        {"name": "bare", "type": nothing},
+        {"name": "optional", "type": ["null", "Nothing"]},
+        {"name": "number", "type": "int"},
+    ]
+    text = json.dumps({"type": "record", "name": "Row", "fields": fields})
+    check(Random(0), [framed(0, b"\0\2"), framed(0, b"\2\4")], "AVRO", [text])
 
 
 def test_the_fast_path_reads_usual_avro_without_the_codec(monkeypatch: pytest.MonkeyPatch) -> None:
