@@ -25,6 +25,16 @@ RELEASES = (
     "41269607",
     "c499c976",
 )
+# These releases require kio 0.6, and kio 0.7 has renamed two fields that they use. Each entry has
+# the name of a file, a text in it, and the text that works with today's kio.
+KIO_RENAMES = (
+    ("offsets.py", "=request.generation_id,", "=request.generation_id_or_member_epoch,"),
+    (
+        "streams_groups.py",
+        '"acceptable_recovery_lag": recovery_lag,',
+        '"acceptable_recovery_lag": recovery_lag, "acceptable_recovery_lag_legacy": recovery_lag,',
+    ),
+)
 
 
 def python_of(release: str, folder: Path) -> Path:
@@ -42,6 +52,7 @@ def python_of(release: str, folder: Path) -> Path:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # From Python 3.11.4 on.
         archive.extractall(source)
     (source / "cli").rename(source / "raftlog_cli")
+    _adapt_to_kio(source)
     program = folder / "python"
     program.write_text(
         f"#!/bin/sh\nPYTHONPATH={shlex.quote(str(source))} exec "
@@ -50,3 +61,10 @@ def python_of(release: str, folder: Path) -> Path:
     )
     program.chmod(0o755)
     return program
+
+
+def _adapt_to_kio(source: Path) -> None:
+    for name, former, current in KIO_RENAMES:
+        for path in source.glob(f"raftlog/server/*/{name}"):
+            text = path.read_text(encoding="utf-8")
+            path.write_text(text.replace(former, current), encoding="utf-8")

@@ -13,11 +13,12 @@ API messages
     replica_fetch.py      the Fetch request of a follower
     schemas.py            builds readers and writers from kio's schemas
     schema_modules.py     loads those schemas quickly
-    newer.py              lists the APIs and versions that kio lacks
-    newer_schemas.py      their schemas, with api_versions_schema.py and share_offset_schemas.py
+    schema_index.py       finds the schema of a message: raftlog's own, or kio's
+    share_offset_schemas.py   the whole state of a share partition, for mirrors
     share_failure_schemas.py  why a job has failed, and claims of locks
     commit_failure_schema.py  commits that say the same for an ordered worker
     heartbeat_schema.py   responses to heartbeats that ask for reports
+    streams_heartbeat_schema.py  defaults that kio's StreamsGroupHeartbeat lacks
 
 Record batches
     batches.py            reads, validates and writes batches

@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import Final
 
 from raftlog.base.codes import ApiKey as ApiKey
-from raftlog.base.protocol.newer import API_NAMES, versions_of
+from raftlog.base.protocol.schema_index import API_NAMES, versions_of
 
 _UNSTABLE: Final = {ApiKey.INIT_PRODUCER_ID: 6}  # Versions from here on are not final.
 

@@ -24,7 +24,7 @@ from kio.static.constants import EntityType
 from raftlog.base.environment import Buffer
 from raftlog.base.errors import MESSAGE_CHARS_MAX
 from raftlog.base.ids import NO_UUID
-from raftlog.base.protocol.newer import API_NAMES, load_schema, versions_of
+from raftlog.base.protocol.schema_index import API_NAMES, load_schema, versions_of
 from raftlog.base.protocol.structures import (
     Codec,
     Field,

@@ -75,11 +75,11 @@ DIRECTORY_CHECK_INTERVAL_S: Final = 0.5
 
 logger = logging.getLogger(__name__)
 # Load these schemas at import. Loading them for the first request would block the event loop.
-schema_module("raftlog.base.protocol.newer_schemas")
 schema_module("raftlog.base.protocol.share_failure_schemas")
 schema_module("raftlog.base.protocol.commit_failure_schema")
 schema_module("raftlog.base.protocol.share_offset_schemas")
 schema_module("raftlog.base.protocol.heartbeat_schema")
+schema_module("raftlog.base.protocol.streams_heartbeat_schema")
 
 
 class NodeFailed(RaftlogError):

@@ -17,8 +17,8 @@ from kio_messages import imported, kio_bytes, message, plain
 
 from raftlog.base.protocol import apis, messages
 from raftlog.base.protocol.messages import ApiKey, MalformedFrame
-from raftlog.base.protocol.newer import API_NAMES, versions_of
 from raftlog.base.protocol.primitives import STRING_BYTES_MAX, TAGGED_FIELDS_MAX
+from raftlog.base.protocol.schema_index import API_NAMES, versions_of
 from raftlog.base.protocol.schemas import MessageSchema, api_message
 from raftlog.base.slices import at_once
 
@@ -189,7 +189,7 @@ TOPIC_ID = "00000000000000000000000000000007"
         "unregister-controller-response",
     ],
 )
-def test_messages_that_kio_lacks(
+def test_the_newest_messages_have_kafkas_layout(
     api_key: int, version: int, is_request: bool, fields: dict[str, Any], text: str
 ) -> None:
     """Written by hand from Kafka's schemas."""

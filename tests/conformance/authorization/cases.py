@@ -741,7 +741,7 @@ CASES: Final = (
             "group_id": n.group,
             "producer_id": 12345,
             "producer_epoch": 0,
-            "generation_id": 5,
+            "generation_id_or_member_epoch": 5,
             "member_id": "m",
             "topics": [commit(name=n.topic)],
         },

@@ -535,7 +535,7 @@ def test_commit_in_a_transaction(key: ApiKey, version: int):
         found = (await client.fetch(10)).topics[0].partitions[1]
         assert (found.committed_offset, found.error_code) == (6, 0)
         if version >= 3:
-            fenced = {"member_id": "x", "generation_id": 3}
+            fenced = {"member_id": "x", "generation_id_or_member_epoch": 3}
             assert await client.commit_in_transaction(version, **fenced) == [
                 ErrorCode.unknown_member_id,
                 unknown,

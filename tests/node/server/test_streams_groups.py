@@ -175,7 +175,8 @@ def test_a_member_joins_gets_its_tasks_and_leaves(version: int) -> None:
             ("0", (0, 1))
         ]
         assert told.status == ()
-        assert told.acceptable_recovery_lag == 10_000
+        lag = told.acceptable_recovery_lag if version >= 1 else told.acceptable_recovery_lag_legacy
+        assert lag == 10_000
         same = await client.beat(version, member_epoch=told.member_epoch)
         assert (same.active_tasks, same.standby_tasks, same.warmup_tasks) == (None, None, None)
         (group,) = (

@@ -346,7 +346,7 @@ class TransactionalProducer(Client):
         fields = {
             **self._identity(),
             "group_id": group,
-            "generation_id": generation,
+            "generation_id_or_member_epoch": generation,
             "member_id": member_id,
             "topics": by_topic(offsets),
         }

@@ -37,7 +37,6 @@ from raftlog.node.core.metadata import records as r
 from raftlog.node.core.metadata.features import KRAFT_VERSION_FEATURE
 from raftlog.node.core.metadata.image import Broker, MetadataImage
 
-CONTROLLER_ID_NOT_REGISTERED = 136  # kio's ErrorCode lacks it.
 FENCE = 1
 UNFENCE = -1
 
@@ -379,6 +378,7 @@ def decide_unregister_controller(
         )
     if request.controller_id not in image.controllers:
         message = f"Controller ID {request.controller_id} is not currently registered."
-        return Decision((), {"error_code": CONTROLLER_ID_NOT_REGISTERED, "error_message": message})
+        code = ErrorCode.controller_id_not_registered
+        return Decision((), {"error_code": code, "error_message": message})
     record = r.UnregisterControllerRecord(controller_id=request.controller_id)
     return Decision([record], {"error_code": ErrorCode.none, "error_message": None})

@@ -187,7 +187,7 @@ class OffsetHandlers:
             asked = CommitRequest(
                 member_id=request.member_id,
                 group_instance_id=request.group_instance_id,
-                generation=request.generation_id,
+                generation=request.generation_id_or_member_epoch,
                 offsets=named.offsets,
                 knows_member_errors=version >= TXN_BY_ID_FROM,
                 topic_ids=named.topic_ids,

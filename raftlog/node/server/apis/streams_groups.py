@@ -346,16 +346,12 @@ def _heartbeat_response(reply: HeartbeatReply, missing: str, *, version: int) ->
         }
         for status in reply.statuses
     ]
-    recovery_lag = reply.acceptable_recovery_lag
-    if version < 1:
-        recovery_lag = min(recovery_lag, INT32_MAX)
     response: dict[str, Any] = {
         "error_code": ErrorCode.none,
         "member_id": reply.member_id,
         "member_epoch": reply.member_epoch,
         "heartbeat_interval": reply.heartbeat_interval_ms,
         "task_offset_interval": reply.task_offset_interval_ms,
-        "acceptable_recovery_lag": recovery_lag,
         "status": statuses,
         "endpoint_information_epoch": reply.endpoint_epoch,
         "partitions_by_user_endpoint": reply.endpoints,
@@ -366,5 +362,8 @@ def _heartbeat_response(reply: HeartbeatReply, missing: str, *, version: int) ->
         ),
     }
     if version >= 1:
+        response["acceptable_recovery_lag"] = reply.acceptable_recovery_lag
         response["topology_description_required"] = reply.needs_description
+    else:
+        response["acceptable_recovery_lag_legacy"] = min(reply.acceptable_recovery_lag, INT32_MAX)
     return response

@@ -1,6 +1,6 @@
-"""The APIs and versions that kio has no schemas for yet.
+"""Finds the schema of a message: raftlog's own if there is one, or else kio's.
 
-Most of their schemas are in newer_schemas.py. It is loaded on first use, as kio's modules are.
+raftlog's own schemas describe its private APIs, or add tagged fields or defaults to kio's.
 """
 
 from __future__ import annotations
@@ -25,9 +25,7 @@ from raftlog.base.protocol.schema_modules import schema_module
 # The one version of each API whose schema is raftlog's own, by the API's name in kio's style.
 _VERSIONS: Final[Mapping[str, int]] = {
     "alter_share_group_offsets": 0,
-    "api_versions": 5,
     "broker_heartbeat": 2,
-    "delete_groups": 3,
     "describe_share_group_offsets": 1,
     "offset_commit": 10,
     "raftlog_compare_clocks": 0,
@@ -41,21 +39,17 @@ _VERSIONS: Final[Mapping[str, int]] = {
     "raftlog_read_history": 0,
     "share_acknowledge": 2,
     "share_fetch": 2,
-    "streams_group_describe": 1,
     "streams_group_heartbeat": 1,
-    "streams_group_topology_description_update": 0,
-    "txn_offset_commit": 6,
-    "unregister_controller": 0,
 }
-# The modules of those that are not in newer_schemas.py.
+# The modules of those that extend kio's. They are loaded on first use, as kio's modules are.
 _MODULES: Final[Mapping[str, str]] = {
     "alter_share_group_offsets": "share_offset_schemas",
-    "api_versions": "api_versions_schema",
     "broker_heartbeat": "heartbeat_schema",
     "describe_share_group_offsets": "share_offset_schemas",
     "offset_commit": "commit_failure_schema",
     "share_acknowledge": "share_failure_schemas",
     "share_fetch": "share_failure_schemas",
+    "streams_group_heartbeat": "streams_heartbeat_schema",
 }
 # The request and the response of those that are private to raftlog.
 _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
@@ -74,10 +68,6 @@ _SCHEMAS: Final[Mapping[str, tuple[type, type]]] = {
 }
 API_NAMES: Final[Mapping[int, str]] = {
     **api_key_map,
-    int(ApiKey.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE): (
-        "streams_group_topology_description_update"
-    ),
-    int(ApiKey.UNREGISTER_CONTROLLER): "unregister_controller",
     int(ApiKey.RAFTLOG_COMPARE_CLOCKS): "raftlog_compare_clocks",
     REPORT_LOG_ENDS: "raftlog_report_log_ends",
     int(ApiKey.RAFTLOG_PREVIEW_ELECTIONS): "raftlog_preview_elections",
@@ -103,9 +93,9 @@ def load_schema(name: str, version: int, kind: LoadableEntityType) -> type[Any]:
         module, _, class_name = schema_name_map[name][version][kind].partition(":")
         schema = getattr(schema_module(module), class_name)
     else:
-        module = _MODULES.get(name, "newer_schemas")
         request, response = (
-            _SCHEMAS.get(name) or schema_module(f"raftlog.base.protocol.{module}").SCHEMAS[name]
+            _SCHEMAS.get(name)
+            or schema_module(f"raftlog.base.protocol.{_MODULES[name]}").SCHEMAS[name]
         )
         schema = request if kind is EntityType.request else response
     return schema
