@@ -11,7 +11,7 @@ from raftlog.pipelines.jobs.runtime.writer import TransactionalWriter
 
 @pytest.mark.parametrize(
     ("version", "strategy"),
-    [(("2.6.1", 0x020601FF), None), (("2.10.0", 0x020A00FF), "none"), ("2.12.0", "none")],
+    [(("2.6.1", 0x020601FF), None), (("2.10.0", 0x020A00FF), "none")],
 )
 def test_it_gives_only_known_settings(
     monkeypatch: pytest.MonkeyPatch, version: object, strategy: str | None

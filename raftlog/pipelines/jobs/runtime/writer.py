@@ -226,9 +226,7 @@ def _without_rebootstrap() -> dict[str, str]:
     with needed_for("sending records"):
         from confluent_kafka import libversion
 
-    found = libversion()
-    # It is a pair of a text and a number, except in confluent-kafka 2.12.0.
-    text = found if isinstance(found, str) else found[0]
+    text, _ = libversion()
     major, minor, *_ = text.split(".")
     is_known = (int(major), int(minor)) >= REBOOTSTRAP_VERSION_MIN
     return {"metadata.recovery.strategy": "none"} if is_known else {}
