@@ -37,16 +37,17 @@ from raftlog.base.protocol.structures import (
     without_none,
 )
 
-Bool: TypeAlias = Annotated[bool, "bool"]
-Int8: TypeAlias = Annotated[int, "int8"]
-Int16: TypeAlias = Annotated[int, "int16"]
-Uint16: TypeAlias = Annotated[int, "uint16"]
-Int32: TypeAlias = Annotated[int, "int32"]
-Int64: TypeAlias = Annotated[int, "int64"]
-Float64: TypeAlias = Annotated[float, "float64"]
-String: TypeAlias = Annotated[str, "string"]
-Bytes: TypeAlias = Annotated[bytes, "bytes"]
-Uuid: TypeAlias = Annotated[uuid.UUID, "uuid"]
+# No `type` statements, because `codec_of` reads the annotations.
+Bool = Annotated[bool, "bool"]
+Int8 = Annotated[int, "int8"]
+Int16 = Annotated[int, "int16"]
+Uint16 = Annotated[int, "uint16"]
+Int32 = Annotated[int, "int32"]
+Int64 = Annotated[int, "int64"]
+Float64 = Annotated[float, "float64"]
+String = Annotated[str, "string"]
+Bytes = Annotated[bytes, "bytes"]
+Uuid = Annotated[uuid.UUID, "uuid"]
 
 VERSION_MAX: Final = 2**15 - 1
 T = TypeVar("T")

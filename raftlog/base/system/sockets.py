@@ -253,15 +253,7 @@ def passed(number: int) -> socket.socket:
 def write_parts(
     transport: asyncio.WriteTransport, parts: Sequence[bytes | bytearray | memoryview]
 ) -> None:
-    """Like `transport.writelines`, but without two faults of asyncio in some releases of Python.
-
-    With an empty last part, it would try to send that part for ever. And up to 3.12.8 and 3.13.1,
-    it does not pause the protocol when the write buffer is over its limit.
-    """
+    """Like `transport.writelines`, which would try to send an empty last part for ever."""
     while parts and not len(parts[-1]):
         parts = parts[:-1]
     transport.writelines(parts)
-    # A wrapper without limits passes its writes to this function itself.
-    if hasattr(transport, "get_write_buffer_limits") and transport.get_write_buffer_size():
-        low, high = transport.get_write_buffer_limits()
-        transport.set_write_buffer_limits(high, low)  # It compares the buffer with the limit.

@@ -177,7 +177,6 @@ def _converted(start: bytes, source: BinaryIO, encoding: str) -> Iterator[bytes]
         try:
             text = decoder.decode(chunk, final=not chunk)
         except UnicodeError as error:
-            # Before Python 3.13, some codecs raise no UnicodeDecodeError.
             if "BOM" in str(error):
                 codec = codecs.lookup(encoding).name
                 raise NotText(

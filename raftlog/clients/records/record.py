@@ -137,18 +137,7 @@ class ConsumedRecord(Record):
     __hash__ = Record.__hash__
 
 
-if TYPE_CHECKING:
-    # The default keeps a bare `JobRecord` valid. Python's own TypeVar has one only from 3.13 on.
-    from typing_extensions import TypeVar
-
-    Data = TypeVar("Data", default=Any)
-else:
-    from typing import TypeVar
-
-    Data = TypeVar("Data")
-
-
-class JobRecord(ConsumedRecord, Generic[Data]):
+class JobRecord[Data = Any](ConsumedRecord):
     """The `ConsumedRecord` that a handler of `work` gets.
 
     `attempt` counts from 1. `data` is the value as `value_type` and `registry` have decoded it, or

@@ -176,7 +176,8 @@ class MemberReport(TypedDict):
     members: bytes
 
 
-Message: TypeAlias = (
+# No `type` statement, because `get_args` reads it.
+Message = (
     RequestVote
     | RequestVoteResponse
     | AppendEntries

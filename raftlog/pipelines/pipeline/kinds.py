@@ -15,7 +15,8 @@ from typing import Final, Literal, TypeAlias
 
 # The name of the command, which is also the key in a job file. A job's report may have any other
 # string: a kind from a later release, or "unknown" if the report can't be read.
-JobKind: TypeAlias = Literal["sink", "mirror", "capture", "sql", "http"] | str
+# No `type` statement, because `get_args` reads it.
+JobKind = Literal["sink", "mirror", "capture", "sql", "http"] | str
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -27,7 +27,8 @@ from .problems import (
 )
 from .traffic import Traffic, without_message
 
-JobState: TypeAlias = Literal[
+# No `type` statement, because `get_args` reads it.
+JobState = Literal[
     "running", "differs", "retrying", "stuck", "stopped", "dead", "ended", "paused", "starting"
 ]
 Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1e9)]  # Checked in a stored report.

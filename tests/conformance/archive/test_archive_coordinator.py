@@ -112,12 +112,7 @@ def set_for_all(cluster: Cluster, name: str, value: str) -> None:
 
 
 def files(place: Path, pattern: str = "**/*") -> set[Path]:
-    """`Path.glob` of Python 3.11 fails if the store removes an empty folder meanwhile."""
-    return {
-        place / name
-        for name in glob.glob(pattern, root_dir=place, recursive=True, include_hidden=True)
-        if (place / name).is_file()
-    }
+    return {path for path in place.glob(pattern) if path.is_file()}
 
 
 def test_the_state_follows_the_cluster_and_few_are_kept(place: Path) -> None:

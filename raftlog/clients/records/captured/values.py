@@ -12,7 +12,8 @@ from collections.abc import Callable, Mapping
 from functools import cache, partial
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
-Format: TypeAlias = Literal["json", "avro"]
+# No `type` statement, because `get_args` reads it.
+Format = Literal["json", "avro"]
 Convert: TypeAlias = Callable[[str], Any]
 Values: TypeAlias = list[str | None]  # The text of each column, or None for NULL.
 

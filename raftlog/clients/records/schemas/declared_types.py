@@ -45,8 +45,7 @@ KNOWN: Final = (
 FORMS: Final = f"COLUMN=TYPE, a file that ends in .avsc, .json or .proto, or {SUBJECT}NAME"
 
 _QUOTED: Final = r'"(?:[^"]|"")*+"'
-# (?!) never matches. Without it, Python before 3.11.5 keeps the text of the last, failed round.
-_ENTRY: Final = re.compile(rf'(?:{_QUOTED}|\([^()]*+\)|[^,"]|(?!))++|"')
+_ENTRY: Final = re.compile(rf'(?:{_QUOTED}|\([^()]*+\)|[^,"])++|"')
 _PAIR: Final = re.compile(rf'((?:{_QUOTED}|[^="])++)=(.*)', re.DOTALL)
 _STEP: Final = re.compile(rf'({_QUOTED}|[^."\[\]]++)((?:\[\])*+)(?:\.(?!\Z)|\Z)')
 _PLAIN_NAME: Final = re.compile(r"[\w@$-]+")

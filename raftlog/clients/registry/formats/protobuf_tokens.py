@@ -8,11 +8,9 @@ from typing import Final
 
 from raftlog.clients.registry.formats.limits import DEFINITIONS_MAX, PARTS_MAX, TooLarge, quoted
 
-# Before Python 3.11.5, a possessive repeat keeps the text of its last, failed round. The
-# alternative (?!) never matches, but resets the position.
 TOKEN: Final = re.compile(
     r"""
-    (?: [\s\ufeff]++ | //[^\n]*+ | /\*.*?\*/ | (?!) )*+  # Whitespace and comments are skipped.
+    (?: [\s\ufeff]++ | //[^\n]*+ | /\*.*?\*/ )*+  # Whitespace and comments are skipped.
     (
         \.?[A-Za-z_]\w*+(?:\.[A-Za-z_]\w*+)*+       # A name.
         | \.?\d(?:[eE][+-]|[\w.])*+                 # A number.

@@ -124,7 +124,6 @@ class CoordinatorLog(Generic[Turn]):
         self._is_reporting = False
         # The committed writes that the writer has not got yet, each with its first offset.
         self._unreported: deque[tuple[_Write, Offset]] = deque()
-        # Store the loop: before Python 3.12, `get_running_loop` makes a system call.
         self._loop = asyncio.get_running_loop()
         self._alarm = Alarm(self._report_delays)
         # The number of batches at the front of `_batches` whose clients have got a timeout.

@@ -366,6 +366,6 @@ def tls_problem(error: ssl.SSLError) -> str:
         return "the other side does not use TLS"
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not valid: {error.verify_message}"
-    if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):  # The second in Python 3.11.2.
+    if isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError):
         return "the other side closed the connection; perhaps it does not use TLS"
     return (error.reason or str(error)).replace("_", " ").lower()

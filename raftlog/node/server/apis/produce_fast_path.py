@@ -212,7 +212,6 @@ class ProduceFastPath:
         self._router = router
         self._quotas = quotas
         self._access = access
-        # The loop is stored, because before Python 3.12 this function makes a system call.
         self._loop = asyncio.get_running_loop()
         self._appends = JointAppends(replicas, clock)
         self._answered: dict[ServerConnection, None] = {}

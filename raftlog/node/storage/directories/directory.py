@@ -556,7 +556,6 @@ class LogDirectory(DirectoryCheckpoints):
         interval_s = max(1, self._settings.log_flush_offset_checkpoint_interval_ms) / 1000
         while self.failure is None:
             with contextlib.suppress(TimeoutError):
-                # Before Python 3.12, `asyncio.wait_for` can swallow a cancellation.
                 async with asyncio.timeout(interval_s):
                     await self._work.wait()
             self._work.clear()

@@ -101,11 +101,7 @@ class _JsonEncoding:
         self.value: Callable[[Envelope], bytes] = self._encode
 
     def key(self, row: Row) -> bytes:
-        # In Python 3.11, a comprehension is a call of its own, which takes as long as the rest.
-        columns = {}
-        for name in self._key:
-            columns[name] = row[name]
-        key = self._encode(columns)
+        key = self._encode({name: row[name] for name in self._key})
         if key.isascii() and BACKSLASH not in key:
             return key
         return ESCAPED_BY_JAVA.sub(_as_in_java, key.decode()).encode()

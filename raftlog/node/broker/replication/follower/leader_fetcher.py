@@ -117,7 +117,6 @@ class LeaderFetcher:
         if is_for_backlogs:
             self._wait_ms_max = min(self._wait_ms_max, BACKLOG_WAIT_MS_MAX)
         self._environment = environment
-        # Store the loop: before Python 3.12, `get_running_loop` makes a system call.
         self._event_loop = asyncio.get_running_loop()
         self._settings = settings
         self._hosted = hosted
