@@ -8,7 +8,7 @@ import os
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import typer
 from typer.core import TyperArgument, TyperCommand
@@ -52,8 +52,6 @@ VALUE_NAMES: Final = {
     "path": "PATH",
 }
 
-Result = TypeVar("Result")
-
 
 @dataclass(frozen=True, kw_only=True)
 class CommandSession(Session):
@@ -93,7 +91,7 @@ class Command(TyperCommand):
         return [piece.strip("{}") for piece in super().collect_usage_pieces(ctx)]
 
 
-def command(
+def command[Result](
     app: typer.Typer,
     name: str,
     *examples: str,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import typer
 from typer.core import TyperOption
@@ -87,9 +87,6 @@ CLUSTER_CHOICE: Final = ("bootstrap_servers", "config", "profile")
 CLUSTER_OPTIONS: Final = (*CLUSTER_CHOICE, "timeout_s")
 
 
-Function = TypeVar("Function", bound=Callable[..., Any])
-
-
 class Given(NamedTuple):
     """The common options of a command line. None if an option was not given."""
 
@@ -157,7 +154,7 @@ def given_to(context: Any) -> Given:
     return given
 
 
-def ignores(*names: str) -> Callable[[Function], Function]:
+def ignores[Function: Callable[..., Any]](*names: str) -> Callable[[Function], Function]:
     """Return a decorator that hides these common options in a command's help.
 
     The command still accepts them, so that a script can give all commands the same options.

@@ -7,7 +7,7 @@ import re
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.text.display import counted
 from raftlog.pipelines.jobs.runtime.logged import WarningLog
@@ -23,7 +23,7 @@ BAR_AFTER_S: Final = 1.0
 OUTAGE_ERRORS_MAX: Final = 10  # At most this many different errors are printed per outage.
 
 # What such a command does instead if its arguments describe no work. It returns the exit status.
-Action: TypeAlias = Callable[[], int]
+type Action = Callable[[], int]
 
 
 def as_plain_command(prepare: Callable[..., Task | Action]) -> Callable[..., int]:

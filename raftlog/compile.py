@@ -77,7 +77,7 @@ def missing_tools() -> str | None:
         return None
     return (
         "compiling needs a C compiler and Python's header files; on Debian and Ubuntu, "
-        "install them with: apt install gcc python3-dev"
+        "install them with: apt install gcc python3.14-dev"
     )
 
 

@@ -6,16 +6,14 @@ They are the same in each run, unless the variable TEST_SEED is set, as `scripts
 from __future__ import annotations
 
 import os
-from typing import Final, TypeVar
+from typing import Final
 
 import pytest
 
 SEED: Final = int(os.environ.get("TEST_SEED", "0"))
 
-Size = TypeVar("Size")
 
-
-def sized(*, ci: Size, soak: Size) -> Size:
+def sized[Size](*, ci: Size, soak: Size) -> Size:
     """Return the size of a test in this run. Mark the test `seeded`, so that `--soak` runs it."""
     return soak if SEED else ci
 

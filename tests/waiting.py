@@ -12,7 +12,7 @@ import contextlib
 import os
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from raftlog.testing import Cluster
@@ -31,14 +31,12 @@ PATIENT: Final = {
     "controller.quorum.election.timeout.ms": str(round(3000 * PATIENCE)),
 }
 
-Found = TypeVar("Found")
-
 
 class GaveUp(AssertionError):
     """A condition did not become true in time."""
 
 
-def eventually(
+def eventually[Found](
     condition: Callable[[], Found],
     what: str = "the condition",
     *,
@@ -73,7 +71,7 @@ def _cpu_s() -> float:
     return time.thread_time() + times.children_user + times.children_system
 
 
-async def until(condition: Callable[[], Found]) -> Found:
+async def until[Found](condition: Callable[[], Found]) -> Found:
     """Do what `eventually` does, in a coroutine.
 
     It uses the clock of the event loop, which may be virtual.

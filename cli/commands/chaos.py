@@ -266,7 +266,7 @@ def run(
         try:
             with view:
                 outcome = chaos.run()
-        except (ClientError, KeyboardInterrupt):  # The logs may tell why the run ended early.
+        except ClientError, KeyboardInterrupt:  # The logs may tell why the run ended early.
             print_directory(chaos.directory)
             raise
 

@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from raftlog.clients.client.errors import ClientError
 from raftlog.clients.client.outages import is_outage
@@ -21,8 +21,6 @@ if TYPE_CHECKING:
 
 PAUSE_S: Final = 1.0
 CLEAR_SCREEN: Final = "\x1b[2J\x1b[H"
-
-T = TypeVar("T")
 
 
 def clear_screen() -> None:
@@ -41,7 +39,9 @@ def warn_if_unconfirmed(session: Session) -> None:
             print_warning(f"warning: this may be out of date: {evidence.problem}")
 
 
-def watch_answers(ask: Callable[[], T], show: Callable[[T], object], *, pause_s: float) -> NoReturn:
+def watch_answers[T](
+    ask: Callable[[], T], show: Callable[[T], object], *, pause_s: float
+) -> NoReturn:
     """Show what `ask` returns until Ctrl-C.
 
     Raises ClientError. An outage ends the command only if the cluster has never answered.
@@ -75,7 +75,7 @@ def _outage_to(report: Callable[[str], None]) -> Iterator[None]:
         report(str(error))
 
 
-def watch_cluster(
+def watch_cluster[T](
     session: Session,
     ask: Callable[[Brokers, Evidence], T | None],
     show: Callable[[T], None],

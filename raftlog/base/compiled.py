@@ -194,7 +194,7 @@ def is_whole(build: Path) -> bool:
             return False
         # A build has a binary for each module, and one more with the code of all modules.
         return _Finder(build).paths.keys() > set(modules_of(build)) and _can_load(build)
-    except (OSError, MemoryError, UnicodeError):  # Damage may change the size or name of a file.
+    except OSError, MemoryError, UnicodeError:  # Damage may change the size or name of a file.
         return False
 
 

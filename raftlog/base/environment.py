@@ -12,14 +12,14 @@ from __future__ import annotations
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 # Clients import this module for `Buffer`, and asyncio would add a tenth to their start.
 if TYPE_CHECKING:
     import asyncio
     import random
 
-Buffer: TypeAlias = bytes | bytearray | memoryview
+type Buffer = bytes | bytearray | memoryview
 
 TRUSTED_AFTER_MS: Final = 3_600_000  # Deletion by age ignores a jump ahead for this long.
 ANY_AGE_MS: Final = 2**63 - 1
@@ -173,7 +173,7 @@ class FileRange:
         raise NotImplementedError
 
 
-Records: TypeAlias = Buffer | FileRange
+type Records = Buffer | FileRange
 
 
 def head_of(records: Records) -> Buffer:

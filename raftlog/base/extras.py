@@ -180,7 +180,7 @@ def _origin() -> str | None:
     """Return a URL that installs the same raftlog again, or None if none is known."""
     try:
         return _recorded_origin()
-    except (OSError, LookupError, TypeError):
+    except OSError, LookupError, TypeError:
         # The record is damaged, or its path is in the home directory of another user.
         return None
 
@@ -198,7 +198,7 @@ def _recorded_origin() -> str | None:
 
     try:
         record = json.loads(distribution(PROJECT).read_text("direct_url.json") or "")
-    except (PackageNotFoundError, ValueError):
+    except PackageNotFoundError, ValueError:
         return None
     url: str = record["url"]
     if "subdirectory" in record:

@@ -1,13 +1,9 @@
 """Groups values by a key. Unlike with `itertools.groupby`, the input need not be sorted."""
 
 from collections.abc import Iterable
-from typing import TypeVar
-
-Key = TypeVar("Key")
-Value = TypeVar("Value")
 
 
-def grouped(pairs: Iterable[tuple[Key, Value]]) -> dict[Key, list[Value]]:
+def grouped[Key, Value](pairs: Iterable[tuple[Key, Value]]) -> dict[Key, list[Value]]:
     """Return the values of each key, in their order.
 
     For TopicPartitions, these are the partition numbers by topic, the form that most requests need.

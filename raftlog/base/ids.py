@@ -8,20 +8,20 @@ from __future__ import annotations
 import base64
 import re
 import uuid
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
-NodeId: TypeAlias = int
-Offset: TypeAlias = int
-LeaderEpoch: TypeAlias = int
-PartitionEpoch: TypeAlias = int
-BrokerEpoch: TypeAlias = int
-ControllerEpoch: TypeAlias = int
-ProducerId: TypeAlias = int
-ProducerEpoch: TypeAlias = int
-TopicName: TypeAlias = str
-TopicId: TypeAlias = uuid.UUID
-DirectoryId: TypeAlias = uuid.UUID
-GroupId: TypeAlias = str
+type NodeId = int
+type Offset = int
+type LeaderEpoch = int
+type PartitionEpoch = int
+type BrokerEpoch = int
+type ControllerEpoch = int
+type ProducerId = int
+type ProducerEpoch = int
+type TopicName = str
+type TopicId = uuid.UUID
+type DirectoryId = uuid.UUID
+type GroupId = str
 
 NO_UUID: Final = uuid.UUID(int=0)
 NO_NODE: Final[NodeId] = -1

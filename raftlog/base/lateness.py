@@ -10,9 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, NamedTuple, TypeVar
-
-K = TypeVar("K", bound=Hashable)
+from typing import Final, NamedTuple
 
 LATE_AFTER_S: Final = 120.0  # Beyond the reader's interval.
 GROWING_S: Final = 300.0
@@ -128,7 +126,7 @@ class Span(NamedTuple):
         return self.first_s + share * (self.last_s - self.first_s)
 
 
-class DelayMeter(Generic[K]):
+class DelayMeter[K: Hashable]:
     """Measures a delay from offsets alone. A record's age counts from the first look at it."""
 
     def __init__(self) -> None:

@@ -34,7 +34,7 @@ from collections.abc import (
 )
 from heapq import heappop, heappush
 from itertools import count
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, cast
 from weakref import WeakSet
 
 from raftlog.base.environment import Clock
@@ -47,8 +47,6 @@ STEPS_PER_REQUEST_SLICE_MAX: Final = 100
 # A new task runs in the next turn, so the slice that starts it can't measure it.
 STEPS_PER_TASK: Final = 6
 
-Result = TypeVar("Result")
-Item = TypeVar("Item")
 
 # The slices that wait for the next turn. They share SLICE_MS.
 _paused: Final[WeakSet[Slice]] = WeakSet()
@@ -89,7 +87,7 @@ class Slice:
         self._begin()
 
 
-class _Paced(Generic[Item]):
+class _Paced[Item]:
     """The iterator of `paced`. An asynchronous generator would need a task to be closed."""
 
     __slots__ = ("_has_begun", "_items", "_share")
@@ -112,7 +110,7 @@ class _Paced(Generic[Item]):
             raise StopAsyncIteration from None
 
 
-def paced(items: Iterable[Item], *, may_pause: bool = True) -> AsyncIterator[Item]:
+def paced[Item](items: Iterable[Item], *, may_pause: bool = True) -> AsyncIterator[Item]:
     """Iterate over the items, and pause whenever the work on them has used up a slice.
 
     Other tasks run during a pause, so `items` must not be a collection that they change. Pass
@@ -122,12 +120,12 @@ def paced(items: Iterable[Item], *, may_pause: bool = True) -> AsyncIterator[Ite
     return _Paced(items, Slice() if may_pause and not is_single else None)
 
 
-def paced_chunks(items: Sequence[Item], size: int) -> AsyncIterator[Sequence[Item]]:
+def paced_chunks[Item](items: Sequence[Item], size: int) -> AsyncIterator[Sequence[Item]]:
     """As `paced`, in chunks of `size`. Use it if an item is cheaper than a look at the clock."""
     return paced(items[start : start + size] for start in range(0, len(items), size))
 
 
-def after_steps(steps: Iterator[None], result: Result) -> Result | Awaitable[Result]:
+def after_steps[Result](steps: Iterator[None], result: Result) -> Result | Awaitable[Result]:
     """Take the steps that complete `result`. If they fit into one slice, this needs no task."""
     share = None  # Most replies need only one step, and so no clock.
     for number, _ in enumerate(steps):
@@ -140,7 +138,9 @@ def after_steps(steps: Iterator[None], result: Result) -> Result | Awaitable[Res
     return result
 
 
-async def _after_remaining_steps(steps: Iterator[None], result: Result, share: Slice) -> Result:
+async def _after_remaining_steps[Result](
+    steps: Iterator[None], result: Result, share: Slice
+) -> Result:
     await share.pause()
     for _ in steps:
         if share.is_over():
@@ -148,7 +148,7 @@ async def _after_remaining_steps(steps: Iterator[None], result: Result, share: S
     return result
 
 
-async def run_paced(steps: Generator[None, None, Result]) -> Result:
+async def run_paced[Result](steps: Generator[None, None, Result]) -> Result:
     """Run `steps`, with a pause whenever they have used up a slice, and return their result."""
     share = Slice()
     try:
@@ -161,7 +161,7 @@ async def run_paced(steps: Generator[None, None, Result]) -> Result:
         return result
 
 
-async def gather_paced(work: Iterable[Awaitable[Result]]) -> list[Result]:
+async def gather_paced[Result](work: Iterable[Awaitable[Result]]) -> list[Result]:
     """As `asyncio.gather`, but start only a few tasks in each turn. An error cancels the others."""
     tasks: list[asyncio.Future[Result]] = []
     share = Slice()
@@ -191,7 +191,9 @@ class SliceScheduler:
         self._ages = count()
         self._is_scheduled = False
 
-    def run(self, steps: Generator[Any, None, Result], *, size: int = 0) -> asyncio.Future[Result]:
+    def run[Result](
+        self, steps: Generator[Any, None, Result], *, size: int = 0
+    ) -> asyncio.Future[Result]:
         """Return a future of what `steps` returns or raises. Cancelling it closes the generator."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Result] = loop.create_future()
@@ -252,7 +254,7 @@ async def others_run() -> None:
     await asyncio.sleep(0)
 
 
-async def in_slices(
+async def in_slices[Result](
     work: Generator[None, None, Result], pause: Callable[[], Awaitable[None]] = others_run
 ) -> Result:
     """Run `work` on the event loop, with a `pause` at each yield, and return its result."""
@@ -265,7 +267,7 @@ async def in_slices(
         return result
 
 
-def at_once(work: Generator[None, None, Result]) -> Result:
+def at_once[Result](work: Generator[None, None, Result]) -> Result:
     """Run `work` without a pause, as in a thread, and return its result."""
     try:
         while True:

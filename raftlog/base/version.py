@@ -76,7 +76,7 @@ def _lines(path: Path) -> list[str]:
     """Return no lines if the file can't be read: an unknown commit must not stop a node."""
     try:
         return path.read_text(encoding="utf-8").splitlines()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

@@ -16,18 +16,15 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import AbstractContextManager
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Concatenate, Self, Unpack
 
 from raftlog.testing.clock import ClusterClock
 from raftlog.testing.cluster import POLL_MS, Cluster, ClusterOptions
 from raftlog.testing.host.threads import in_thread
 from raftlog.testing.nodes import READY_TIMEOUT_MS
 
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
 
-
-def _awaited(
+def _awaited[**Arguments, Result](
     method: Callable[Concatenate[Cluster, Arguments], Result],
 ) -> Callable[Concatenate[AsyncCluster, Arguments], Coroutine[Any, Any, Result]]:
     """Wrap a method of `Cluster` as a coroutine with the same arguments and docstring."""

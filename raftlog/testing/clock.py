@@ -186,7 +186,7 @@ class AdvancedClock(Clock):
         view = memoryview(records)
         try:
             header = verify(view, 0)
-        except (CorruptMessage, UnsupportedForMessageFormat):
+        except CorruptMessage, UnsupportedForMessageFormat:
             return records  # The broker refuses it.
         is_single_batch = header.size_bytes == len(view)
         if not is_single_batch or abs(header.max_timestamp_ms - clocks.wall_ms()) > NEW_RECORD_MS:
@@ -306,7 +306,7 @@ async def _wait_until_expired(runtime: CoordinatorRuntime[Any], key: str, now_ms
             is_due = _is_due(runtime.shard(key), key, now_ms)
             # An empty decision returns only when the decision before it is committed.
             await runtime.decide(key, lambda shard, context: Outcome(None))
-        except (CoordinatorLoadInProgress, CoordinatorNotAvailable):
+        except CoordinatorLoadInProgress, CoordinatorNotAvailable:
             is_due = True
         except NotCoordinator:
             return  # The new coordinator checks all deadlines when it takes over.

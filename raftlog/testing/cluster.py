@@ -14,7 +14,7 @@ import uuid
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, Unpack
 
 from raftlog.base.config.types import text_of
 from raftlog.base.ids import NO_NODE, NodeId, Offset, TopicPartition, format_uuid
@@ -50,8 +50,6 @@ OPEN_FILES_WANTED: Final = 10_240
 NOT_STARTED: Final = (
     "the cluster is not started: write `with Cluster() as cluster:`, or call `start`"
 )
-
-Result = TypeVar("Result")
 
 
 class ClusterOptions(TypedDict, total=False):
@@ -611,7 +609,7 @@ class Cluster:
         """
         return self._nodes[node_id]
 
-    def run(self, function: Callable[[], Result]) -> Result:
+    def run[Result](self, function: Callable[[], Result]) -> Result:
         """Call `function` in the cluster's thread, and return its result."""
 
         async def call() -> Result:
@@ -619,7 +617,7 @@ class Cluster:
 
         return self.call(call())
 
-    def call(
+    def call[Result](
         self, work: Coroutine[Any, Any, Result], *, timeout: float = CALL_TIMEOUT_MS / 1000
     ) -> Result:
         """Run a coroutine in the cluster's thread, and return its result.

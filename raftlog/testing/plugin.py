@@ -139,7 +139,7 @@ def _uses_shared_cluster(item: pytest.Item) -> bool:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Add the state of the running clusters to the report of a failed test."""
     report = (yield).get_result()
     # Do not import the module: if it is not loaded, no cluster can be running.

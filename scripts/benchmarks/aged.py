@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from clusters.kafka_cluster import KAFKA, KafkaCluster, Skipped
 from clusters.local_cluster import LocalCluster, cpu_s, memory_bytes
@@ -45,8 +45,8 @@ LONGEST_HOLD: Final = "  longest hold of an event loop"
 # Apache Kafka needs these besides the segments of the topic `events`.
 OTHER_FILES_MAX: Final = 3000
 
-Stages: TypeAlias = Mapping[str, Callable[[Probe], bool]]
-Measures: TypeAlias = dict[tuple[str, str], Measure]  # By phase and name.
+type Stages = Mapping[str, Callable[[Probe], bool]]
+type Measures = dict[tuple[str, str], Measure]  # By phase and name.
 
 
 class AgedCluster:

@@ -18,6 +18,7 @@ from dataclasses import dataclass, replace
 from itertools import accumulate, chain, cycle, islice
 from pathlib import Path
 from typing import Final
+from uuid import UUID
 
 from clusters.local_cluster import LocalCluster
 
@@ -69,9 +70,9 @@ from raftlog.ops.local.files.node_files import DATA_DIRECTORY
 
 TOPIC: Final = "events"
 TOPIC_IDS: Final = {
-    TOPIC: TopicId(int=2**96 + 1),
-    GROUP_METADATA_TOPIC: TopicId(int=2**96 + 2),
-    TRANSACTION_STATE_TOPIC: TopicId(int=2**96 + 3),
+    TOPIC: UUID(int=2**96 + 1),
+    GROUP_METADATA_TOPIC: UUID(int=2**96 + 2),
+    TRANSACTION_STATE_TOPIC: UUID(int=2**96 + 3),
 }
 OFFSETS_PARTITIONS: Final = 50  # `__transaction_state` has as many.
 # Kafka's configs for both topics.
@@ -479,7 +480,7 @@ def _creation(
         records.append(
             r.RegisterBrokerRecord(
                 broker_id=node.node_id,
-                incarnation_id=TopicId(int=node.node_id),
+                incarnation_id=UUID(int=node.node_id),
                 broker_epoch=len(records) + 1,
                 end_points=(
                     r.RecordEndpoint(

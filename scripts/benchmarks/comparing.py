@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple
 
 from clusters.local_cluster import LocalCluster, cpu_s
 
@@ -21,10 +21,9 @@ from benchmarks.warming import JVM_S_MIN, Outcome, warm_up
 
 ROUND_S: Final = 1.0  # One sample, or one round of a warm-up.
 
-Kinds: TypeAlias = Sequence[type[LocalCluster]]
-Comparison: TypeAlias = list[list[Measure]]  # The same rows for each kind of cluster.
-Workload: TypeAlias = Callable[[int, Kinds], Comparison]  # It takes the number of samples.
-T = TypeVar("T")
+type Kinds = Sequence[type[LocalCluster]]
+type Comparison = list[list[Measure]]  # The same rows for each kind of cluster.
+type Workload = Callable[[int, Kinds], Comparison]  # It takes the number of samples.
 
 
 class Work(NamedTuple):
@@ -55,7 +54,7 @@ def timed(cluster: LocalCluster, load: Callable[[LocalCluster], int]) -> Work:
     return Work(units, time.monotonic() - began_s, sum(map(cpu_s, pids)) - before_s)
 
 
-def repeated(step: Callable[[], T]) -> list[T]:
+def repeated[T](step: Callable[[], T]) -> list[T]:
     """Call `step` again and again for one round, and return its results."""
     results = []
     end_s = time.monotonic() + ROUND_S
@@ -76,7 +75,7 @@ def warm(
         warm_up(partial(load, cluster), pids_of(cluster), jvm_s_min=jvm_s_min)
 
 
-def in_turns(
+def in_turns[T](
     runs: int, systems: Sequence[T], sample: Callable[[T], Sequence[float]], *rows: Measure
 ) -> Comparison:
     """Take `runs` samples of each system, alternately. `sample` returns one value for each row."""

@@ -82,7 +82,7 @@ def fetch_frame(offsets: Mapping[int, int], *, is_committed: bool = True) -> byt
 
 
 # Each step of a client yields the bytes of records that it has moved.
-Steps = Generator[int, None, None]
+Steps = Generator[int]
 
 
 class Clients:

@@ -46,7 +46,7 @@ def write_page(path: Path, directory: Path = pages.DOCS) -> None:
         raise problem
     try:
         summary = joined([_headlines(results), _speeds(results), f"{descriptions.pop()}."])
-    except (LookupError, ValueError, ZeroDivisionError):
+    except LookupError, ValueError, ZeroDivisionError:
         raise problem from None
 
     page_path = directory / pages.BENCHMARKS

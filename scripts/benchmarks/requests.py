@@ -19,7 +19,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from clusters.compiled_cluster import CompiledCluster
 from clusters.compiler import NoCompiler
@@ -137,10 +137,7 @@ class Frames(Protocol):
     def check(self, response: bytes, number: int) -> None: ...
 
 
-T = TypeVar("T", bound=Frames)
-
-
-class Client(Generic[T]):
+class Client[T: Frames]:
     """One connection with its requests."""
 
     def __init__(self, node: Node, requests: T) -> None:
@@ -213,7 +210,7 @@ def connect(node: Node, count: int, *, first_id: int, **options: int) -> list[Cl
     return [Client(node, Requests(first_id + number, **options)) for number in range(count)]
 
 
-Shape: TypeAlias = tuple[int, int]
+type Shape = tuple[int, int]
 
 
 class Loaded(NamedTuple):

@@ -155,7 +155,7 @@ def load(path: Path) -> dict[str, Result]:
         return results
     except OSError as error:
         raise file_error(path, error) from None
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError, OverflowError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError, OverflowError:
         raise ClientError(f"{path} was not written by `scripts/bench`") from None
 
 

@@ -161,7 +161,7 @@ def parse_workload(pairs: Sequence[str]) -> Workload:
                 if kinds[name] is bool
                 else kinds[name](text)
             )
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             wanted = {bool: "true or false", int: "a whole number", float: "a number"}[kinds[name]]
             raise ClientError(f"{name} must be {wanted}, not {text!r}") from None
         may_be_zero = getattr(Workload, name, None) == 0

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from clusters.local_cluster import cpu_s
 
@@ -31,7 +31,7 @@ COMPILING_MAX: Final = 0.05  # The share of the CPU time that a JVM's compiler m
 
 # What one round of a load returns: the number of its requests or records if the workload measures
 # a rate, or the milliseconds of each if it measures a latency.
-Outcome: TypeAlias = int | Sequence[float]
+type Outcome = int | Sequence[float]
 
 
 class Round(NamedTuple):

@@ -17,7 +17,7 @@ import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 import psutil
 
@@ -49,7 +49,6 @@ REQUEST_TIMEOUT_S: Final = 5.0
 READY_TIMEOUT_S: Final = 120.0
 POLL_S: Final = 0.02
 
-T = TypeVar("T")
 
 # Kept because Python warns when a running process object is deleted.
 _removals: Final[list[subprocess.Popen[bytes]]] = []
@@ -273,7 +272,7 @@ class LocalCluster:
             return leader
 
 
-def wait_until(condition: Callable[[], T], *, what: str, timeout_s: float) -> T:
+def wait_until[T](condition: Callable[[], T], *, what: str, timeout_s: float) -> T:
     """Poll until the condition returns a true value, and return it.
 
     Errors of a cluster that does not respond yet are ignored. Raises ClientError after `timeout_s`,

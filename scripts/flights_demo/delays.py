@@ -9,7 +9,7 @@ import statistics
 import time
 from collections import defaultdict
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, TopicPartition
 
@@ -42,7 +42,7 @@ class Delays(NamedTuple):
     max_delay: int | None
 
 
-Rows: TypeAlias = dict[tuple[int, str], Delays]  # By the start of the hour, and the airport.
+type Rows = dict[tuple[int, str], Delays]  # By the start of the hour, and the airport.
 
 
 def start(servers: str, log: Path) -> Process:

@@ -9,11 +9,11 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
 
-Json: TypeAlias = dict[str, Any]
+type Json = dict[str, Any]
 
 BILLS: Final = "bills"  # The payment service's answers. The other answers are in topics.
 TOPICS: Final = ("invoices", "clicks", "invalid-orders", "dlq.billing")

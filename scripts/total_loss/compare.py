@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeAlias
+from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
@@ -26,8 +26,8 @@ from total_loss.clients import (
     register,
 )
 
-Event: TypeAlias = dict[str, Any]
-Partition: TypeAlias = tuple[str, int]
+type Event = dict[str, Any]
+type Partition = tuple[str, int]
 
 
 def read_all(

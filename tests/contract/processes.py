@@ -15,11 +15,11 @@ import traceback
 from collections.abc import Callable
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from tests.waiting import WAIT_S, eventually
 
-Program: TypeAlias = Callable[[], int | None]  # Returns its exit status. It must be picklable.
+type Program = Callable[[], int | None]  # Returns its exit status. It must be picklable.
 
 FORKS: Final = multiprocessing.get_context("forkserver")
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, redirect_stdout, suppress
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog_cli.main import run
 
@@ -20,7 +20,7 @@ import raftlog
 from raftlog.pipelines.jobs.runtime.processes import JOB_VARIABLE, Start
 from tests.waiting import WAIT_S
 
-Keys: TypeAlias = Mapping[str, str | bool]  # A table of jobs.toml. The first key is the kind.
+type Keys = Mapping[str, str | bool]  # A table of jobs.toml. The first key is the kind.
 
 REJECTED_ID: Final = 3
 WAITING_ID: Final = 4

@@ -6,7 +6,7 @@ import functools
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from typing import Any, TypeAlias
+from typing import Any
 
 import pytest
 from clusters.postgres_server import VERSIONS, PostgresServer, installations
@@ -23,7 +23,7 @@ from .world import World
 
 pytestmark = pytest.mark.failover
 
-Failures: TypeAlias = Callable[..., dict[str, Exception]]
+type Failures = Callable[..., dict[str, Exception]]
 
 NO_POSITION_CHECK = Bug("raftlog.pipelines.pipeline.positions:check", Continue())
 

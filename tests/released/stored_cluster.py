@@ -55,7 +55,7 @@ def reduced(found: Any, expected: Any) -> Any:
             if name in expected
         }
     if isinstance(found, list) and isinstance(expected, list) and len(found) == len(expected):
-        return list(map(reduced, found, expected))
+        return list(map(reduced, found, expected, strict=True))
     return found
 
 

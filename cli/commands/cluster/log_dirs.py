@@ -48,7 +48,7 @@ def log_dirs(
             node_ids or None, partitions=topics or None, on_error=failed.__setitem__
         )
         scrubbed = scrub_times(brokers, found)
-    rows = [
+    rows: list[dict[str, Any]] = [
         directory_row(each) | {"scrubbed_ms": scrubbed.get((each.broker, each.directory))}
         for answer in found.values()
         for each in answer

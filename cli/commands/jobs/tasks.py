@@ -86,7 +86,7 @@ def refuse_taken_port(job: Job, task: Task, jobs: Sequence[Job], given: Given) -
     for earlier in (each for each in jobs[: jobs.index(job)] if each.kind == job.kind):
         try:
             other = task_of(earlier, given).service
-        except (ClientError, RaftlogError):  # That job can't start, and reports why.
+        except ClientError, RaftlogError:  # That job can't start, and reports why.
             continue
         if other is not None and other.address == task.service.address:
             raise InvalidArgument(f"its port is also that of job {earlier.name}; give each its own")

@@ -275,7 +275,7 @@ def plan_of_json(file: Path) -> dict[TopicPartition, int]:
         try:
             key = TopicPartition(str(item["topic"]), index(item["partition"]))
             offset = index(item["offset"])
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise ClientError(
                 f'{file}: {json.dumps(item)} is not like {{"topic": "orders", "partition": 0, '
                 f'"offset": 100}}'

@@ -9,7 +9,7 @@ import dataclasses
 import enum
 import re
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -38,8 +38,8 @@ class ConfigType(enum.IntEnum):
 
 
 # The annotations for settings of the types LONG and SHORT. A plain `int` means INT.
-Long: TypeAlias = int
-Short: TypeAlias = int
+type Long = int
+type Short = int
 
 BITS: Final = {ConfigType.SHORT: 16, ConfigType.INT: 32, ConfigType.LONG: 64}
 

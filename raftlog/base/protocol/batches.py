@@ -11,7 +11,7 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.environment import Buffer
 from raftlog.base.errors import (
@@ -63,12 +63,12 @@ READING_HEADER: Final = struct.Struct(">qi9xhi30xi")
 _unpack_header: Final = _HEADER.unpack_from
 pack_before_crc_start: Final = _BEFORE_CRC.pack
 
-HeaderFields: TypeAlias = tuple[int, ...]
+type HeaderFields = tuple[int, ...]
 """The fields of `BatchHeader`, perhaps as a plain tuple.
 
 That is 0.2 µs cheaper to make, and Python reads its items faster.
 """
-CheckedBatch: TypeAlias = tuple[HeaderFields, bytes]
+type CheckedBatch = tuple[HeaderFields, bytes]
 """A client's batch: its header, and its bytes from CRC_START on."""
 
 
@@ -152,7 +152,7 @@ class BatchHeader(NamedTuple):
         return self.base_timestamp_ms if self.attributes & DELETE_HORIZON else None
 
 
-RecordHeaders: TypeAlias = tuple[tuple[str, bytes | None], ...]
+type RecordHeaders = tuple[tuple[str, bytes | None], ...]
 
 
 class Record(NamedTuple):
@@ -622,7 +622,7 @@ def iterate_records(batch: Buffer, *, size_bytes_max: int | None = None) -> Iter
         )
     try:
         yield from _decode(content, position, header)
-    except (IndexError, UnicodeDecodeError):
+    except IndexError, UnicodeDecodeError:
         raise CorruptMessage(
             f"a record of the batch at offset {header.base_offset} is malformed"
         ) from None
@@ -632,7 +632,7 @@ def record_at(header: BatchHeader, content: bytes, position: int) -> Record:
     """Return the record at a position in the decompressed content. Raises CorruptMessage."""
     try:
         return next(iter(_decode(content, position, header)))
-    except (IndexError, UnicodeDecodeError):
+    except IndexError, UnicodeDecodeError:
         raise CorruptMessage(
             f"a record of the batch at offset {header.base_offset} is malformed"
         ) from None

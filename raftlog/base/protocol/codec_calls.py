@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, TypeAlias, TypeVar
+from typing import Any, Final
 
 from raftlog.base.errors import MessageTooLarge
 from raftlog.base.protocol.batches import BatchHeader
@@ -22,10 +22,8 @@ COMPRESSED_INLINE_BYTES_MAX: Final = 8 * 1024
 # A larger content is huge. Ordinary batches of a megabyte stay below it.
 ORDINARY_CONTENT_BYTES_MAX: Final = 4 * 2**20
 
-Result = TypeVar("Result")
 
-
-class CodecCall(Generic[Result]):
+class CodecCall[Result]:
     """Work that a generator yields. Its driver may call `run` in a thread before the next step."""
 
     def __init__(self, call: Callable[[], Result], *, is_huge: bool = False) -> None:
@@ -51,11 +49,11 @@ class CodecCall(Generic[Result]):
         return self._results.pop() if self._results else self._call()
 
 
-Steps: TypeAlias = Generator[CodecCall[Any] | None, None, Result]
+type Steps[Result] = Generator[CodecCall[Any] | None, None, Result]
 """A computation that yields about every millisecond, and yields each large call of a codec."""
 
 
-def decompressing(
+def decompressing[Result](
     read: Callable[..., Result], header: BatchHeader, batch: Any, *, size_bytes_max: int
 ) -> Steps[Result]:
     """Return `read(header, batch, size_bytes_max=...)`, which decompresses the batch."""

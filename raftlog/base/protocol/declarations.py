@@ -20,7 +20,7 @@ import inspect
 import typing
 import uuid
 from collections.abc import Callable, Iterator
-from typing import Annotated, Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, NamedTuple
 
 from msgspec import NODEFAULT, Struct
 
@@ -50,7 +50,6 @@ Bytes = Annotated[bytes, "bytes"]
 Uuid = Annotated[uuid.UUID, "uuid"]
 
 VERSION_MAX: Final = 2**15 - 1
-T = TypeVar("T")
 
 
 class Stored(NamedTuple):
@@ -80,7 +79,7 @@ class Versions(NamedTuple):
 ALL_VERSIONS: Final = Versions()
 
 
-class Layout(Structure, Generic[T]):
+class Layout[T](Structure):
     """How the instances of a declared class are read and written in one version."""
 
     def __init__(self, cls: type[T], version: int, *, flexible: bool = True) -> None:

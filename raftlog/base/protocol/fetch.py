@@ -13,7 +13,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Generator, Iterator, Sequence
 from struct import Struct
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.environment import Buffer, FileRange, Records
 from raftlog.base.ids import NO_UUID
@@ -37,7 +37,7 @@ from raftlog.base.protocol.primitives import (
 )
 from raftlog.base.protocol.produce import NodeEndpoint, encode_pair
 
-Topic: TypeAlias = str | uuid.UUID
+type Topic = str | uuid.UUID
 
 FLEXIBLE_FROM: Final = 12
 # A topic without partitions counts as one. Parsing one takes 0.4 µs.

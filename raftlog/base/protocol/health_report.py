@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -34,8 +34,6 @@ OPEN_FILES: Final = "open files"
 MAX_CONNECTIONS: Final = "max.connections"
 MAX_CONNECTIONS_PER_IP: Final = "max.connections.per.ip"
 CONNECTION_RATE: Final = "connection_creation_rate"
-
-Item = TypeVar("Item")
 
 
 class HungDisk(msgspec.Struct, frozen=True):
@@ -158,6 +156,6 @@ class HealthReport(JsonReport, frozen=True):
         return msgspec.json.encode(short).decode()
 
 
-def _first_within(items: Sequence[Item], size_bytes_max: int) -> tuple[Item, ...]:
+def _first_within[Item](items: Sequence[Item], size_bytes_max: int) -> tuple[Item, ...]:
     sizes = accumulate(len(msgspec.json.encode(each)) + 1 for each in items)
     return tuple(items[: sum(size <= size_bytes_max for size in sizes)])

@@ -7,7 +7,7 @@ failure that its worker has reported.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.ids import Offset, TopicPartition
 from raftlog.base.text.passwords import without_passwords
@@ -20,7 +20,7 @@ TOO_MANY_DELIVERIES: Final = "Offset delivery count exceeded the threshold."
 EXCEPTION_CHARS_MAX: Final = 1000
 HOST_CHARS_MAX: Final = 255
 
-Header: TypeAlias = tuple[str, bytes | None]
+type Header = tuple[str, bytes | None]
 
 
 class Failure(NamedTuple):

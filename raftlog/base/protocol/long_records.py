@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import typing
 from collections.abc import Generator
-from typing import Annotated, Any, Final, NamedTuple, TypeVar
+from typing import Annotated, Any, Final, NamedTuple
 
 from raftlog.base.environment import Buffer
 from raftlog.base.protocol.declarations import Layout, Stored, codec_of, declared_fields
@@ -18,7 +18,6 @@ from raftlog.base.protocol.structures import NULL, Codec, Field, Structure, with
 
 ITEMS_PER_PART: Final = 100
 
-T = TypeVar("T")
 _ENCODED: Final = Codec(lambda buffer, offset: (None, offset), bytearray.extend)
 
 
@@ -37,7 +36,7 @@ class _Plan(NamedTuple):
     whole: Structure
 
 
-def write_in_steps(layout: Layout[T], out: bytearray, value: T) -> Generator[int]:
+def write_in_steps[T](layout: Layout[T], out: bytearray, value: T) -> Generator[int]:
     """Append the record to `out`. The layout's version must have all of its fields."""
     plan = _plan(layout)
     encoded: dict[str, bytearray] = {}
@@ -62,7 +61,7 @@ def write_in_steps(layout: Layout[T], out: bytearray, value: T) -> Generator[int
     plan.whole.write_fields(out, lambda name, _: encoded.get(name) or getattr(value, name))
 
 
-def read_in_steps(layout: Layout[T], buffer: Buffer, offset: int) -> Generator[int, None, T]:
+def read_in_steps[T](layout: Layout[T], buffer: Buffer, offset: int) -> Generator[int, None, T]:
     """Return the record at `offset`. Raises one of `primitives.UNREADABLE`."""
     plan = _plan(layout)
     values = layout.absent_values()

@@ -13,7 +13,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Sequence
 from struct import Struct
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.frames import MalformedFrame, malformed
@@ -36,8 +36,8 @@ from raftlog.base.protocol.primitives import (
     write_uvarint,
 )
 
-Topic: TypeAlias = str | uuid.UUID
-NodeEndpoint: TypeAlias = tuple[int, str, int, str | None]  # node id, host, port, rack
+type Topic = str | uuid.UUID
+type NodeEndpoint = tuple[int, str, int, str | None]  # node id, host, port, rack
 
 # A topic without partitions counts as one. Each takes microseconds on the event loop.
 PARTITIONS_PER_REQUEST_MAX: Final = 200_000
@@ -194,7 +194,7 @@ def _parse_legacy(body: memoryview, _version: int) -> ProduceRequest:
     return ProduceRequest(transactional_id, acks, timeout_ms, topics, records_at)
 
 
-FoundRecords: TypeAlias = tuple[int, int, int]
+type FoundRecords = tuple[int, int, int]
 """A partition's index, and where its records begin and end in a request."""
 
 

@@ -39,7 +39,7 @@ class KeyReader:
         """Return the next keys, and set the states of their records. Raises CorruptMessage."""
         try:
             keys = self._read(min(self.index + STEP_RECORDS, self._header.record_count))
-        except (IndexError, OverflowError, ValueError):  # Compiled code raises all three.
+        except IndexError, OverflowError, ValueError:  # Compiled code raises all three.
             raise self._malformed() from None
         is_in_batch = self._lowest_delta <= 2 * (self._header.last_offset_delta + 1)
         if self._start > len(self._content) or not is_in_batch:

@@ -143,7 +143,7 @@ def skip_usual_records(
             start = end
         else:
             encoded_index = end_index * 2
-    except (IndexError, UnicodeDecodeError):
+    except IndexError, UnicodeDecodeError:
         pass
     return start, encoded_index >> 1, header_count, largest_delta_ms
 

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from struct import Struct
 from types import MappingProxyType
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftlog.base.ids import BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId
 from raftlog.base.protocol.apis import ApiKey
@@ -40,8 +40,6 @@ _RESPONSE_HEAD: Final = Struct(">ii7xi")
 # Partition, error code, high watermark, last stable offset, log start offset, a 0 for no list of
 # aborted transactions, and the preferred read replica.
 _FETCHED: Final = Struct(">ihqqqxi")
-
-Target = TypeVar("Target", bound=tuple[Any, ...])
 
 
 def encode_partition(
@@ -122,7 +120,9 @@ class ReplicaFetchTemplate:
         self._head = Struct(f">4si{len(self._constant)}siB")
         self._tail = _NOTHING_FORGOTTEN + _tail(request.replica_id, request.replica_epoch)
 
-    def match(self, frame: bytes, kind: type[Target]) -> tuple[int, int, list[Target]] | None:
+    def match[Target: tuple[Any, ...]](
+        self, frame: bytes, kind: type[Target]
+    ) -> tuple[int, int, list[Target]] | None:
         """Return a request's correlation id, session epoch and partitions, or None.
 
         Each partition is a `kind`. That must be a named tuple with these fields: topic id,

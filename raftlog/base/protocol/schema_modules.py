@@ -16,9 +16,8 @@ from collections.abc import Callable
 from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from types import ModuleType, SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
-_Schema = TypeVar("_Schema")
 _KIO_SCHEMA: Final = re.compile(r"kio\.schema\.\w+\.v\d+\.(request|response|data|header)")
 
 
@@ -40,7 +39,7 @@ def schema_module(name: str) -> ModuleType:
     return module
 
 
-def fields_only(declared: type[_Schema]) -> type[_Schema]:
+def fields_only[Schema](declared: type[Schema]) -> type[Schema]:
     """Make a dataclass without methods. The class describes a message, and has no instances."""
     # Without a docstring, `dataclass` makes one from the signature, which is slow.
     declared.__doc__ = declared.__doc__ or declared.__name__

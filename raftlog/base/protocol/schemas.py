@@ -15,7 +15,7 @@ import functools
 import typing
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from types import SimpleNamespace
-from typing import Any, ClassVar, Final, TypeAlias
+from typing import Any, ClassVar, Final
 
 from kio.schema.errors import ErrorCode
 from kio.schema.index import LoadableEntityType
@@ -38,7 +38,7 @@ from raftlog.base.protocol.structures import (
     without_none,
 )
 
-Path: TypeAlias = tuple[str, ...]
+type Path = tuple[str, ...]
 
 ITEMS_PER_REQUEST_MAX: Final = 200_000
 """The limit for all arrays of a request together. An item takes microseconds on the event loop."""

@@ -16,7 +16,7 @@ import typing
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from struct import Struct
 from types import NoneType, UnionType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.environment import Buffer
 from raftlog.base.protocol.primitives import (
@@ -35,14 +35,12 @@ from raftlog.base.protocol.primitives import (
     write_uvarint,
 )
 
-Reader: TypeAlias = Callable[[Buffer, int], tuple[Any, int]]
-Writer: TypeAlias = Callable[[bytearray, Any], None]
-StepwiseReader: TypeAlias = Callable[
-    [Buffer, int, "ItemLimit"], Generator[None, None, tuple[Any, int]]
-]
-StepwiseWriter: TypeAlias = Callable[[bytearray, Any], Iterator[None]]
+type Reader = Callable[[Buffer, int], tuple[Any, int]]
+type Writer = Callable[[bytearray, Any], None]
+type StepwiseReader = Callable[[Buffer, int, "ItemLimit"], Generator[None, None, tuple[Any, int]]]
+type StepwiseWriter = Callable[[bytearray, Any], Iterator[None]]
 # A step has the name of one field, or the names of several fields, and the reader for them.
-_Steps: TypeAlias = Sequence[tuple[str | tuple[str, ...], Reader]]
+type _Steps = Sequence[tuple[str | tuple[str, ...], Reader]]
 
 FORMATS: Final[Mapping[str, str]] = {
     "bool": "?",

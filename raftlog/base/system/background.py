@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import IO, Final, Protocol, TextIO, TypeVar
+from typing import IO, Final, Protocol, TextIO
 
 from raftlog.base.system.processes import FORCED_STATUS, start_detached, terminate
 
@@ -18,11 +18,9 @@ _VARIABLE: Final = "DETACHED_RAFTLOG"  # It is set in the new process.
 _READY: Final = b"\0ready\n"
 _POLL_S: Final = 0.02
 
-Log = TypeVar("Log")
-
 
 class Release(Protocol):
-    def __call__(self, redirect: Callable[[], Log]) -> Log:
+    def __call__[Log](self, redirect: Callable[[], Log]) -> Log:
         """Call `redirect`, which must send all output elsewhere. Then let the parent exit."""
 
 
@@ -61,7 +59,7 @@ if sys.platform == "linux":
         os.close(reader)
         os.setsid()  # Ctrl-C and the end of the terminal do not reach it.
 
-        def release(redirect: Callable[[], Log]) -> Log:
+        def release[Log](redirect: Callable[[], Log]) -> Log:
             log = redirect()
             with open(os.devnull, "rb") as nothing:
                 os.dup2(nothing.fileno(), 0)
@@ -73,7 +71,7 @@ if sys.platform == "linux":
 
 
 def _start_again(command: Sequence[str]) -> int | Release:
-    def release(redirect: Callable[[], Log]) -> Log:
+    def release[Log](redirect: Callable[[], Log]) -> Log:
         with (
             open(os.dup(sys.stdout.fileno()), "wb") as output,
             open(os.dup(sys.stderr.fileno()), "wb") as errors,

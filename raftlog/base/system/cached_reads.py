@@ -10,12 +10,12 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 RWF_NOWAIT: Final = 8
 
 # Gets a descriptor, buffers, an offset and flags, like `os.preadv`.
-Preadv: TypeAlias = Callable[[int, Sequence[bytearray], int, int], int]
+type Preadv = Callable[[int, Sequence[bytearray], int, int], int]
 
 
 def find_preadv() -> Preadv | None:
@@ -33,7 +33,7 @@ def preadv_of_libc() -> Preadv | None:
         libc = ctypes.CDLL(None, use_errno=True)
         # Both have offsets of 64 bits: the first in glibc, and the second in musl.
         preadv2 = getattr(libc, "preadv64v2", None) or libc.preadv2
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return None
     iovec = ctypes.c_size_t * 2  # An address and a size.
     preadv2.restype = ctypes.c_ssize_t

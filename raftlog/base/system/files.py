@@ -31,7 +31,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 if sys.platform == "win32":
     from raftlog.base.system import windows_files as _system
@@ -58,10 +58,8 @@ _PAUSE_S_MIN: Final = 0.001
 _PAUSE_S_MAX: Final = 0.1
 _SMALL_FILE_BYTES_MAX: Final = 4096
 
-_Result = TypeVar("_Result")
 
-
-def patiently(action: Callable[..., _Result], *arguments: object) -> _Result:
+def patiently[Result](action: Callable[..., Result], *arguments: object) -> Result:
     """Call `action`, and retry with backoff for up to BUSY_S_MAX while its file is busy.
 
     A virus scanner can keep a file busy, for example. This function blocks.

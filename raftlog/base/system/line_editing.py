@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 HISTORY_LINES_MAX: Final = 1000
 
 # It takes a word, and the parts of the line before and after it.
-Complete: TypeAlias = Callable[[str, str, str], Sequence[str]]
+type Complete = Callable[[str, str, str], Sequence[str]]
 
 
 @contextmanager

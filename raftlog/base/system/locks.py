@@ -46,7 +46,7 @@ def try_lock(fd: int, *, excludes_java: bool = False) -> bool:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if sys.platform == "linux" and excludes_java:
                 _exclude_java(fd)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return False
         return True
 

@@ -136,7 +136,7 @@ def cgroup_limits(root: Path) -> list[CgroupLimit]:
     """
     try:
         lines = (root / "proc/self/cgroup").read_text(encoding="utf-8").splitlines()
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return []
     paths = dict(line.split(":", 2)[1:] for line in lines)
     found = []

@@ -47,7 +47,7 @@ def _calls() -> _Calls | None:
         map_file = libc.mmap
         mincore = libc.mincore
         unmap = libc.munmap
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return None
     map_file.restype = ctypes.c_ssize_t
     map_file.argtypes = (

@@ -166,7 +166,7 @@ def _is_pipe(stream: Any) -> bool:
     """Some shells and runtimes use sockets as pipes."""
     try:
         mode = os.fstat(stream.fileno()).st_mode
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)
 

@@ -10,14 +10,14 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.system.signals import PARENT_VARIABLE
 
 if sys.platform == "win32":
     from raftlog.base.system import windows_processes
 
-Process: TypeAlias = "subprocess.Popen[bytes]"
+type Process = subprocess.Popen[bytes]
 
 CAN_PAUSE: Final = sys.platform != "win32"
 CAN_LIMIT_FILES: Final = sys.platform == "linux"

@@ -9,9 +9,9 @@ import os
 import re
 import shlex
 import sys
-from typing import Final, TypeAlias
+from typing import Final
 
-AnyPath: TypeAlias = str | os.PathLike[str]
+type AnyPath = str | os.PathLike[str]
 
 
 class PosixShell:

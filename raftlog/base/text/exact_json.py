@@ -73,7 +73,7 @@ def are_plain_json(texts: Iterable[bytes]) -> bool:
     """True if `is_plain_json` is true for all texts."""
     try:
         deque(map(_skip, texts), maxlen=0)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

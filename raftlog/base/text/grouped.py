@@ -11,10 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
-G = TypeVar("G")
+from typing import Any, cast
 
 
 class _Grouped(chain[Any]):
@@ -22,7 +19,7 @@ class _Grouped(chain[Any]):
     begun: list[Iterator[Any]]  # One element: an iterator over the rest of the current group.
 
 
-def grouped(groups: Iterable[G], items_of: Callable[[G], Iterable[T]]) -> Iterator[T]:
+def grouped[G, T](groups: Iterable[G], items_of: Callable[[G], Iterable[T]]) -> Iterator[T]:
     """Return an iterator over the items of all groups. `items_of` returns the items of one group.
 
     `items_of` must also accept a single item, because `groups` may come from `groups_of`.
@@ -49,7 +46,7 @@ def groups_of(items: Iterable[Any]) -> Iterator[Any]:
     return chain(items.begun[0], items.groups) if isinstance(items, _Grouped) else iter(items)
 
 
-def fused(items: Iterable[T]) -> Iterator[T]:
+def fused[T](items: Iterable[T]) -> Iterator[T]:
     """Return an iterator that never reads `items` again once they have ended.
 
     A terminal would wait for more input if it were read again after Ctrl-D. `groups_of` still

@@ -85,7 +85,7 @@ def documents_unless_lines(
         return None
     try:
         found = exact_json.loads(first.decode(errors="replace"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         if is_json and _JSON_START.match(first):
             is_split = _begins_array(first) or not _begins_broken([(number, first)], numbered)
         else:
@@ -119,7 +119,7 @@ def _spans_lines(text: bytes, numbered: Iterator[tuple[int, bytes]]) -> bool:
         except json.JSONDecodeError as error:
             if error.pos < len(error.doc):
                 return False
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return False
         else:
             return count > 1 and decoded[end:].lstrip()[:1] in ("", ",", "[", "{")
@@ -180,7 +180,7 @@ def _is_document(line: bytes) -> bool:
     """True for JSON, unless it is an array of objects, which has several documents."""
     try:
         found = exact_json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return not (isinstance(found, list) and found and all(isinstance(each, dict) for each in found))
 
@@ -193,7 +193,7 @@ def _begins_documents(line: bytes) -> bool:
             _, end = json.JSONDecoder().raw_decode(rest)
         except json.JSONDecodeError as error:
             return error.pos == len(rest)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return False
         rest = rest[end:].lstrip(", \t")
     return rest == ""
@@ -256,5 +256,5 @@ def _in_one_line(parts: list[bytes]) -> bytes:
     text = b" ".join(parts).strip()
     try:
         return text if len(parts) == 1 else exact_json.in_one_line(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text

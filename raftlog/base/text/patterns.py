@@ -59,7 +59,7 @@ def _copies_in(pattern: bytes) -> int:
     return of_groups * max((count for bracket, count in counts if not bracket), default=1)
 
 
-def _searcher(pattern: AnyStr) -> Callable[[AnyStr], bool]:
+def _searcher[AnyStr: (bytes, str)](pattern: AnyStr) -> Callable[[AnyStr], bool]:
     try:
         search = regex.compile(pattern).search
     except regex.error as error:

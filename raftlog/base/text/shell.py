@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.system.shells import SHELL
 
-Word: TypeAlias = str | int | os.PathLike[str]
+type Word = str | int | os.PathLike[str]
 
 KAFKA_START: Final = SHELL.kafka_script("kafka-server-start")
 

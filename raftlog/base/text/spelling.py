@@ -8,9 +8,9 @@ Code that serves both gets a `Spelling` from its caller, and words its messages 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
-Spelling: TypeAlias = Callable[[str], str]
+type Spelling = Callable[[str], str]
 
 # The names that differ by more than their dashes.
 IRREGULAR_OPTIONS: Final = {

@@ -163,7 +163,9 @@ def recognise(ahead: Ahead, options: Options) -> Layout:
     if note is None and options.names_line is None and not may_lack_names:
         with suppress(TableProblem):  # The reader of the rows reports it.
             below = next(ahead.rows(separator, row.last_line + 1), None)
-            has_doubtful_names = below is not None and any(map(_are_alike, names, below.fields))
+            has_doubtful_names = below is not None and any(
+                map(_are_alike, names, below.fields, strict=False)
+            )
     if may_lack_names or has_doubtful_names:
         note = f"{place_of(row.line, row.last_line)} names the columns: {listed(names)}"
     return Layout(

@@ -121,7 +121,7 @@ def parse_time(text: str, *, zone: tzinfo | None = None) -> int:
     )
     try:
         return _ms_of(moment.replace(tzinfo=moment.tzinfo or zone))
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ValueError(_problem(text)) from None
 
 
@@ -171,7 +171,7 @@ def event_time_ms(text: str) -> int:
     if number is None or _is_day(trimmed):
         try:
             time_ms = _ms_of(parse_moment(with_year_first(trimmed)))
-        except (ValueError, OverflowError, OSError):
+        except ValueError, OverflowError, OSError:
             raise ValueError(_problem(text).replace(EXAMPLES, EVENT_EXAMPLES)) from None
     elif re.fullmatch(_DATE_AND_TIME_DIGITS, trimmed):
         raise ValueError(
@@ -237,7 +237,7 @@ def check_unit(number: int, wanted: str = MILLISECONDS) -> None:
     per_second = UNITS_OF_NUMBERS[found].per_second
     try:
         moment = datetime.fromtimestamp(number / per_second, UTC)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ValueError(f"{number} is not a time in {wanted}: it is after the year 9999") from None
     converted = number * UNITS_OF_NUMBERS[wanted].per_second // per_second
     raise ValueError(

@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import iso_time
@@ -20,16 +20,13 @@ from .checked_calls import plain_integer
 from .queries.configs import value_of
 from .queries.partitions import PATTERN_CHARACTERS, Choice, find_partitions, parse_choice
 
-Key = TypeVar("Key")
-Result = TypeVar("Result")
-
-Names: TypeAlias = str | Iterable[str]  # One name, or several.
+type Names = str | Iterable[str]  # One name, or several.
 # Such as "orders", "orders:0,2-4", "log*" or ("orders", 0).
-Partitions: TypeAlias = str | tuple[str, int] | Iterable[str | tuple[str, int]]
-ConfigValue: TypeAlias = str | float | timedelta | list[str] | tuple[str, ...]
+type Partitions = str | tuple[str, int] | Iterable[str | tuple[str, int]]
+type ConfigValue = str | float | timedelta | list[str] | tuple[str, ...]
 # A number is in milliseconds. A string has its unit, such as "30s".
-Duration: TypeAlias = int | str | timedelta
-OnError: TypeAlias = Callable[[Key, ClientError], object]
+type Duration = int | str | timedelta
+type OnError[Key] = Callable[[Key, ClientError], object]
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 MILLISECOND: Final = timedelta(milliseconds=1)
@@ -220,7 +217,7 @@ def past_timestamp(when: datetime | timedelta | str | int, what: str, *, instead
     return time_ms
 
 
-def successes(
+def successes[Key, Result](
     outcomes: Mapping[Key, Result | ClientError],
     on_error: OnError[Key] | None,
     *,

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar, overload
+from typing import TYPE_CHECKING, overload
 
 from raftlog.base.ids import TopicPartition
 
-Value = TypeVar("Value")
-Default = TypeVar("Default")
 
-
-class ByPartition(dict[TopicPartition, Value]):
+class ByPartition[Value](dict[TopicPartition, Value]):
     """A dict whose keys are `TopicPartition`s. A pair such as `("orders", 0)` finds a key, too."""
 
     # A pair is equal to its TopicPartition, so only type checkers need to be told.
@@ -22,6 +19,6 @@ class ByPartition(dict[TopicPartition, Value]):
         def get(self, key: tuple[str, int], /) -> Value | None: ...
 
         @overload
-        def get(self, key: tuple[str, int], default: Default, /) -> Value | Default: ...
+        def get[Default](self, key: tuple[str, int], default: Default, /) -> Value | Default: ...
 
         def get(self, key: tuple[str, int], default: object = None, /) -> object: ...

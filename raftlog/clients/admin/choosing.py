@@ -6,7 +6,7 @@ Each check raises InvalidArgument.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.numbers import parse_size
@@ -15,7 +15,7 @@ from raftlog.clients.client.errors import InvalidArgument, as_invalid_argument
 from .arguments import one_name, partition_of, whole_number
 
 # The brokers of each partition.
-Plan: TypeAlias = Mapping[TopicPartition, Sequence[int]] | Mapping[tuple[str, int], Sequence[int]]
+type Plan = Mapping[TopicPartition, Sequence[int]] | Mapping[tuple[str, int], Sequence[int]]
 
 RATE_MAX: Final = 2**63 - 1
 
@@ -60,7 +60,7 @@ def directories_from(
             }
             for broker, paths in (log_dirs or {}).items()
         }
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         raise InvalidArgument(
             f"log_dirs must be like {{2: {{'/disk/a': [('orders', 0)]}}}}, not {log_dirs!r}"
         ) from None

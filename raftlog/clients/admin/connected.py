@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from types import FunctionType
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 from weakref import WeakValueDictionary
 
 from raftlog.clients.client.brokers import Brokers
@@ -208,10 +208,7 @@ def _properties_of(given: Mapping[str, str | int | bool]) -> dict[str, str]:
         raise InvalidArgument(str(error)) from None
 
 
-Family = TypeVar("Family", bound=Connected)
-
-
-def connect(family: type[Family], to: Session | Brokers) -> Family:
+def connect[Family: Connected](family: type[Family], to: Session | Brokers) -> Family:
     """Return a family of methods for a session, or on connections that are open already.
 
     A tool imports only the families that it needs.

@@ -74,7 +74,7 @@ def local_time(time_ms: int) -> datetime | None:
     """Return None if the log has no time, or one that a wrong clock has written."""
     try:
         return datetime.fromtimestamp(time_ms // 1000).astimezone() if time_ms > 0 else None
-    except (OSError, OverflowError, ValueError):
+    except OSError, OverflowError, ValueError:
         return None
 
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from fnmatch import fnmatchcase
 from os import PathLike
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import WORKER_MARK, TopicPartition
@@ -61,8 +61,8 @@ TYPES: Final = ("Classic", "Consumer", "Share", "Streams")
 ENDS: Final = {"earliest": 0, "latest": OFFSET_MAX}
 HEALTHY_WORKER: Final = f"{WORKER_MARK} 0 "  # The metadata of an ordered worker without failures.
 
-Commits: TypeAlias = Mapping[TopicPartition, Commit]
-Saved: TypeAlias = Mapping[TopicPartition, int | None]
+type Commits = Mapping[TopicPartition, Commit]
+type Saved = Mapping[TopicPartition, int | None]
 
 
 class NoOffsets(NotFound):

@@ -82,7 +82,7 @@ def _json_rows(text: str) -> Iterator[_Row]:
                 for each in described["partitions"]:
                     offset = each["start" if "start" in each else "committed"]
                     yield _row(described.get("group"), each["topic"], each["partition"], offset)
-            except (KeyError, TypeError):
+            except KeyError, TypeError:
                 raise ValueError(f"its JSON does not describe a group; {FORMS}") from None
 
 

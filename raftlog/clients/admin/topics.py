@@ -435,7 +435,8 @@ def _describe(brokers: Brokers, names: Sequence[str]) -> dict[str, TopicDescript
         resources = [Resource(TOPIC, name) for name in existing]
         return found, describe_several(brokers, resources) if resources else {}
 
-    (found, configs), offsets = both(ask_any_broker, lambda: _offsets_of(brokers, metadata))
+    answers, offsets = both(ask_any_broker, lambda: _offsets_of(brokers, metadata))
+    found, configs = answers
     topics = [topic for topic in found.values() if not isinstance(topic, ClientError)]
     added = count_added(brokers, topics)
 
@@ -476,10 +477,11 @@ def _offsets_of(brokers: Brokers, metadata: Fields) -> _Offsets:
         for node_id in partition.replica_nodes
     )
     followers = (hosted.keys() & addresses_in(metadata).keys()) - set(led.values())
-    (starts, ends), connected = both(
+    bounds, connected = both(
         lambda: known_bounds(brokers, list(led), leaders=leaders),
         lambda: connected_among(brokers, followers),
     )
+    starts, ends = bounds
     answering = connected | {led[key] for key in ends}
     asked = {node_id: keys for node_id, keys in hosted.items() if node_id in answering}
     return _Offsets(starts, ends, replica_ends(brokers, asked))

@@ -16,7 +16,7 @@ import uuid
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple
 
 from raftlog.base.system.files import open_file, patiently, temporary_directories
 from raftlog.base.system.locks import try_lock
@@ -30,7 +30,7 @@ ANSWER: Final = ".answer"
 POLL_S: Final = 0.05
 OPEN_INTERVAL_S: Final = 5.0
 
-Role: TypeAlias = Literal["runner", "up"]
+type Role = Literal["runner", "up"]
 
 
 class Mailbox:

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import NO_NODE, TopicPartition
@@ -71,9 +71,8 @@ RETRIABLE_CODES: Final = frozenset(
 NO_PARTITION: Final = Refused(Code.UNKNOWN_TOPIC_OR_PARTITION, "no such partition")
 NO_LEADER: Final = Refused(Code.LEADER_NOT_AVAILABLE, "no leader at the moment")
 
-T = TypeVar("T")
 # The id of each partition's leader, or the error that says why there is none.
-Leaders: TypeAlias = Mapping[TopicPartition, int | ClientError]
+type Leaders = Mapping[TopicPartition, int | ClientError]
 
 
 class Brokers:
@@ -432,7 +431,7 @@ class Brokers:
             api_key, fields, node_id=node_id, version_min=version_min, version_max=version_max
         )
 
-    def retry(self, ask: Callable[[], T]) -> T:
+    def retry[T](self, ask: Callable[[], T]) -> T:
         """Call `ask`, and retry it for up to `retry_s` while it raises retriable errors.
 
         An error is retriable if it means that a leader, a coordinator or a connection is changing.
@@ -446,7 +445,7 @@ class Brokers:
                     raise
             time.sleep(RETRY_PAUSE_S)
 
-    def ask_leaders(
+    def ask_leaders[T](
         self,
         partitions: Iterable[TopicPartition],
         ask: Callable[[int, Sequence[TopicPartition]], Mapping[TopicPartition, T]],
@@ -478,7 +477,7 @@ class Brokers:
                 time.sleep(RETRY_PAUSE_S)
         return outcomes
 
-    def _ask_leaders_once(
+    def _ask_leaders_once[T](
         self,
         partitions: Sequence[TopicPartition],
         ask: Callable[[int, Sequence[TopicPartition]], Mapping[TopicPartition, T]],

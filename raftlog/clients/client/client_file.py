@@ -7,7 +7,7 @@ import stat
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.base.text.jaas import parse_jaas
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 SECRET_ENDINGS: Final = ("password", "secret", ".token")
 
-Stamp: TypeAlias = tuple[int, ...] | None
+type Stamp = tuple[int, ...] | None
 
 
 class _Loaded(NamedTuple):

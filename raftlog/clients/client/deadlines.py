@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.base.system.clocks import monotonic_s
 
@@ -19,7 +19,6 @@ from .errors import Transient, Unreachable
 WAIT_S_MIN: Final = 0.001  # A timeout of 0 would make a socket non-blocking.
 PAUSE_S: Final = 0.2
 
-T = TypeVar("T")
 
 _deadline_s: Final = ContextVar("deadline_s", default=math.inf)
 
@@ -50,7 +49,7 @@ class TimeLimit:
     def __init__(self, limit_s: float) -> None:
         self._limit_s = self.left_s = limit_s
 
-    def run(self, step: Callable[[], T]) -> T:
+    def run[T](self, step: Callable[[], T]) -> T:
         """Retry a step after transient errors while time is left. Without a limit, run it once."""
         if self._limit_s == math.inf:
             return step()

@@ -9,12 +9,10 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Iterable, Iterator
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from raftlog.base.system.descriptors import after_fork
 from raftlog.base.system.signals import STOP_SIGNALS
-
-T = TypeVar("T")
 
 
 class Interrupts:
@@ -84,7 +82,7 @@ class Interrupts:
             self.count = 0
             raise KeyboardInterrupt
 
-    def awaited(self, items: Iterable[T]) -> Iterator[T]:
+    def awaited[T](self, items: Iterable[T]) -> Iterator[T]:
         """Yield the items, and let a signal interrupt the wait for the next one.
 
         That wait may never end, as with input from a terminal.

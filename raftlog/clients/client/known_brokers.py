@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.base.codes import ApiKey
 from raftlog.base.system.clocks import monotonic_s
@@ -18,7 +18,7 @@ from .throttling import ThrottledTime
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
 
-Address: TypeAlias = tuple[str, int]
+type Address = tuple[str, int]
 
 FAILURE_KEPT_S: Final = 30.0
 

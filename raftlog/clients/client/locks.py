@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def run_locked(
+def run_locked[T](
     lock: threading.Lock, work: Callable[[], T], *, timeout_s: float, if_busy: Callable[[], T]
 ) -> T:
     """Return the result of `work` under the lock, or that of `if_busy` after the timeout.
@@ -19,7 +16,7 @@ def run_locked(
     results: list[bool] = []
     try:
         # Python handles signals after a call, before it assigns the result. Here, C code stores it.
-        results.extend(map(lock.acquire, (True,), (timeout_s,)))
+        results.extend(map(lock.acquire, (True,), (timeout_s,), strict=True))
         return work() if results[0] else if_busy()
     finally:
         if results and results[0]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.base.codes import Code
 
@@ -15,15 +15,13 @@ from .progress import OnProgress, Progress
 OUTAGE_CODES: Final = RETRIABLE_CODES | {Code.REQUEST_TIMED_OUT}
 PAUSE_S: Final = 0.5
 
-T = TypeVar("T")
-
 
 def is_outage(error: ClientError) -> bool:
     """True if the cluster, or a part of it, does not work at the moment."""
     return is_retriable(error, OUTAGE_CODES)
 
 
-def outlast(ask: Callable[[], T], progress: OnProgress | None) -> T:
+def outlast[T](ask: Callable[[], T], progress: OnProgress | None) -> T:
     """Repeat `ask` for as long as an outage lasts, which `progress` gets once.
 
     Raises any other ClientError.

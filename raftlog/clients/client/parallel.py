@@ -7,16 +7,12 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 THREADS_MAX: Final = 32
 
-Key = TypeVar("Key", bound=Hashable)
-T = TypeVar("T")
-U = TypeVar("U")
 
-
-def in_parallel(call: Callable[[Key], T], keys: Iterable[Key]) -> dict[Key, T]:
+def in_parallel[Key: Hashable, T](call: Callable[[Key], T], keys: Iterable[Key]) -> dict[Key, T]:
     """Return the result of `call` for each key. The calls have the caller's deadline.
 
     If some fail, wait for the others, and raise the error of the first such key. Unlike a
@@ -57,7 +53,7 @@ def in_parallel(call: Callable[[Key], T], keys: Iterable[Key]) -> dict[Key, T]:
     return {key: results[key] for key in ordered}
 
 
-def both(first: Callable[[], T], second: Callable[[], U]) -> tuple[T, U]:
+def both[T, U](first: Callable[[], T], second: Callable[[], U]) -> tuple[T, U]:
     """Return the results of two different calls. See `in_parallel`."""
     results: dict[Any, Any] = in_parallel(lambda call: call(), (first, second))
     return results[first], results[second]

@@ -64,11 +64,11 @@ def read_profiles() -> Profiles:
             for name, fields in found[PROFILES].items()
         }
         return Profiles(by_name, found[CURRENT])
-    except (FileNotFoundError, NoHome):
+    except FileNotFoundError, NoHome:
         return Profiles({})
     except OSError as error:
         raise file_error(path, error) from None
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         raise ClientError(
             f"{path} is damaged: correct it, or delete it and add the profiles again"
         ) from None

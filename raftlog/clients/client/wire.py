@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.system import sockets
@@ -86,7 +86,6 @@ CLIENT_SOFTWARE: Final[Mapping[str, str]] = {
     "client_software_version": "0",
 }
 
-T = TypeVar("T")
 
 _client_id: Final = ContextVar("client_id", default=CLIENT_ID)
 
@@ -202,7 +201,7 @@ class WireClient:
         """End another thread's request, and discard what the server has not received of it."""
         sockets.with_descriptor(self._socket.fileno(), sockets.abort)
 
-    def _in_turn(self, work: Callable[[], T]) -> T:
+    def _in_turn[T](self, work: Callable[[], T]) -> T:
         """Run `work` when no other thread uses the connection. Raises NoAnswer at the deadline."""
         timeout_s = limited(threading.TIMEOUT_MAX)
         return run_locked(self._lock, work, timeout_s=timeout_s, if_busy=self._miss_turn)
@@ -228,7 +227,7 @@ class WireClient:
                 # No request is open, so a healthy connection has nothing to read.
                 self._socket.settimeout(0)
                 self._socket.recv(1)
-            except (BlockingIOError, ssl.SSLWantReadError):
+            except BlockingIOError, ssl.SSLWantReadError:
                 return True
             except OSError:
                 pass
@@ -335,7 +334,7 @@ class WireClient:
             frame = encode_request(
                 api_key, version, next(self._correlation_ids), _client_id.get(), fields
             )
-        except (struct.error, OverflowError):
+        except struct.error, OverflowError:
             # Numeric options are checked earlier. Offsets and ids in a string or a file are not.
             raise InvalidArgument(
                 "a number is too large for Kafka's protocol: ids have 32 bits, offsets and times 64"
@@ -406,12 +405,12 @@ class WireClient:
         self._read_ahead = part[size:]
         return b"".join(parts)
 
-    def _call(self, method: Callable[[Any], T], argument: object, wait_s: float) -> T:
+    def _call[T](self, method: Callable[[Any], T], argument: object, wait_s: float) -> T:
         if self._socket.gettimeout() != wait_s:  # Setting it is a system call.
             self._socket.settimeout(wait_s)
         return method(argument)
 
-    def _wait(self, step: Callable[[float], T], deadline_s: float) -> T:
+    def _wait[T](self, step: Callable[[float], T], deadline_s: float) -> T:
         """Repeat a socket call until it does not time out. `step` gets its timeout.
 
         Raises TimeoutError at the deadline, or when the server has vanished.

@@ -252,7 +252,7 @@ class RecordAdmin(Connected):
         key = (*arguments, *map(type, arguments))  # True is equal to 1, but is not valid.
         try:
             return self._known_options[key]
-        except (KeyError, TypeError):  # A wrong argument may be unhashable.
+        except KeyError, TypeError:  # A wrong argument may be unhashable.
             pass
         options = _checked_options(self._session, *arguments)
         if len(self._known_options) >= OPTIONS_MAX:
@@ -640,7 +640,7 @@ def _warn(text: str) -> None:
 
 def _read(
     consumption: Consumption, events: Events, decode: Decode, group: str | None
-) -> Generator[ConsumedRecord, None, None]:
+) -> Generator[ConsumedRecord]:
     """Yield the records in their public form. The reader connects when the first is requested."""
     with as_client_errors():
         reader = consumption.open_reader(events, decode)

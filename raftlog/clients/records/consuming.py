@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
@@ -48,7 +48,7 @@ from .text.record_types import Consumed
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
 
-Decode: TypeAlias = Callable[[Consumed], Consumed] | None
+type Decode = Callable[[Consumed], Consumed] | None
 
 OFFSET_MIN: Final = -(2**63)
 TIME_MS_END: Final = 2**63 - 1

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from raftlog.base.text.shell import shell_command
 from raftlog.base.text.spelling import Spelling, as_option
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
     from .schemas.registry import SchemaRegistry
 
-PlainCheck: TypeAlias = Callable[[Iterable[Record]], Iterator[Record]]
+type PlainCheck = Callable[[Iterable[Record]], Iterator[Record]]
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, fields, is_dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Protocol, TypeAlias, TypeGuard
+from typing import Any, ClassVar, Final, Protocol, TypeGuard
 from uuid import UUID
 
 from raftlog.clients.admin.arguments import EPOCH, MILLISECOND, timestamp_of, whole_number
@@ -33,8 +33,8 @@ class _Struct(Protocol):
     __struct_fields__: ClassVar[tuple[str, ...]]
 
 
-Content: TypeAlias = bytes | bytearray | memoryview | str | UUID | None
-Structured: TypeAlias = Mapping[str, Any] | _Dataclass | _Model | _Struct
+type Content = bytes | bytearray | memoryview | str | UUID | None
+type Structured = Mapping[str, Any] | _Dataclass | _Model | _Struct
 
 PARTITION_MAX: Final = 2**31 - 1
 TIMESTAMP_MS_MAX: Final = 2**63 - 1
@@ -215,7 +215,7 @@ def _merged(first: object, second: object) -> object:
     if isinstance(first, dict) and isinstance(second, dict) and first != second:
         return second | {name: _merged(part, second.get(name)) for name, part in first.items()}
     if isinstance(first, list) and isinstance(second, list) and len(first) == len(second):
-        return list(map(_merged, first, second))
+        return list(map(_merged, first, second, strict=True))
     return first
 
 

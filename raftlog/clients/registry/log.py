@@ -24,7 +24,7 @@ import contextlib
 import hashlib
 import logging
 from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.background import lasting
 from raftlog.base.errors import (
@@ -61,8 +61,7 @@ RETRY_PAUSE_S: Final = 0.05
 OTHERS_WAIT_S: Final = 5.0  # How long to wait for another instance's batch to be committed.
 SLICE_RECORDS: Final = 100
 
-Records: TypeAlias = Sequence[tuple[bytes, bytes | None]]
-Result = TypeVar("Result")
+type Records = Sequence[tuple[bytes, bytes | None]]
 
 _log = logging.getLogger(__name__)
 
@@ -167,7 +166,7 @@ class SchemaLog:
                 f"topic {self.topic.name} could not be read to its end in {timeout_s:g} s"
             ) from None
 
-    async def _retried(self, request: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
+    async def _retried[Result](self, request: Callable[[], Coroutine[Any, Any, Result]]) -> Result:
         """Repeat a request while there is no leader, or no connection to it.
 
         Raises RaftlogError.
@@ -219,7 +218,7 @@ class SchemaLog:
         self._advanced.set()
         self._advanced.clear()
 
-    def _apply(self, batches: memoryview) -> Generator[None, None, None]:
+    def _apply(self, batches: memoryview) -> Generator[None]:
         """Replay batches. Yield to the event loop after every SLICE_RECORDS records."""
         count = 0
         for header, batch in iterate_batches(batches):

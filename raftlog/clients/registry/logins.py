@@ -124,7 +124,7 @@ class Logins:
             # The first read has no short timeout, because there is no earlier value to use.
             async with asyncio.timeout(SETTING_S if self._setting_ends_s else None):
                 value = await self._topic.broker_setting(REGISTRY_ACLS)
-        except (RaftlogError, TimeoutError):
+        except RaftlogError, TimeoutError:
             self._setting_ends_s = now_s() + SETTING_S
         else:
             # The value is None on Apache Kafka, which has no such setting.
@@ -145,7 +145,7 @@ class Logins:
             opened = await connect(
                 self._best_servers(), client_id=CLIENT_ID, timeout_ms=TIMEOUT_MS, login=login
             )
-        except (PeerRefused, ConfigError):
+        except PeerRefused, ConfigError:
             self._valid_until_s.pop(digest, None)
             raise RegistryError(errors.UNAUTHORIZED, "Unauthorized") from None
         except RaftlogError as error:

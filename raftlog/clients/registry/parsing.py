@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
 from operator import itemgetter
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from cachetools import LRUCache
 
@@ -35,12 +35,11 @@ THREADS_MAX: Final = 4
 SMALL_CHARS_MAX: Final = 100_000  # Larger schemas are parsed one at a time.
 MAP_ENTRY: Final = "map_entry"  # The option of a Protobuf message that is the entry of a map.
 
-Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
 
 
-class Cache(Generic[Result]):
+class Cache[Result]:
     """A thread-safe LRU cache with a limit in bytes."""
 
     def __init__(self, size_bytes_max: int) -> None:
@@ -97,7 +96,7 @@ class Parser:
         self._threads = asyncio.Semaphore(THREADS_MAX)
         self._large = asyncio.Lock()
 
-    async def run(self, work: Callable[[], Result], *, size_chars: int) -> Result:
+    async def run[Result](self, work: Callable[[], Result], *, size_chars: int) -> Result:
         """Call a function in a thread.
 
         `size_chars` estimates the total length of the schemas that it holds in memory at once.
@@ -181,7 +180,9 @@ class Parser:
         return self._digests.get(source.key + bytes([normalize]), make, lambda _: DIGEST_BYTES)
 
 
-def guarded(what: str, work: Callable[..., Result], *arguments: Any, **options: Any) -> Result:
+def guarded[Result](
+    what: str, work: Callable[..., Result], *arguments: Any, **options: Any
+) -> Result:
     """Call a function of a schema format, and turn any exception into a RegistryError.
 
     The message of the error begins with `what`.

@@ -7,7 +7,7 @@ one with the same key. A record without a value (a tombstone) deletes it.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
@@ -76,7 +76,7 @@ class _KeyFields(Struct):
     magic: int = 0
 
 
-Value: TypeAlias = StoredSchema | dict[str, Any] | None
+type Value = StoredSchema | dict[str, Any] | None
 
 _KEY_DECODER: Final = msgspec.json.Decoder(_KeyFields)
 _SCHEMA_DECODER: Final = msgspec.json.Decoder(StoredSchema)

@@ -20,7 +20,7 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from msgspec import structs
 
@@ -69,8 +69,6 @@ ATTEMPTS_MAX: Final = 50
 WRITE_S: Final = 30.0
 PAUSE_S: Final = 0.01  # The longest random pause before a retry, after another instance was faster.
 
-Reply = TypeVar("Reply")
-
 
 class Decision(NamedTuple):
     """The records to write, all or none, and the reply if they are written."""
@@ -108,7 +106,7 @@ class SchemaRegistry:
                 await self._log.catch_up()
         return self.state
 
-    async def find(self, search: Callable[[State], Reply | None]) -> Reply | None:
+    async def find[Reply](self, search: Callable[[State], Reply | None]) -> Reply | None:
         """Search for something that never changes, such as the schema of an id.
 
         Catch up with the log only if it is missing: another instance may just have written it.
@@ -435,7 +433,7 @@ class SchemaRegistry:
                 errors.TIMED_OUT,
                 f"The cluster did not take the change in {WRITE_S:g} s; it may still do",
             ) from None
-        except (MessageTooLarge, RecordListTooLarge):
+        except MessageTooLarge, RecordListTooLarge:
             raise self._too_large() from None
         except TopicAuthorizationFailed:
             reason = (

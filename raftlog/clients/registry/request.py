@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 from urllib.parse import unquote
 
 import msgspec
@@ -29,7 +29,6 @@ DRAINED_BYTES_MAX: Final = 1024 * 1024 * 1024
 TRUE: Final = ("true", "1", "")
 NULL: Final = Raw(b"null")
 
-Item = TypeVar("Item")
 Number = Annotated[int, Meta(le=NUMBER_MAX)]
 
 
@@ -82,7 +81,7 @@ class RegistryRequest:
     def flag(self, name: str) -> bool:
         return self.text(name, "false").lower() in TRUE
 
-    def page(self, found: Sequence[Item]) -> list[Item]:
+    def page[Item](self, found: Sequence[Item]) -> list[Item]:
         """Return the part of a list that the parameters `offset` and `limit` ask for."""
         offset = self.text("offset", "0")
         limit = self.text("limit", "-1")

@@ -11,7 +11,7 @@ import hashlib
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from itertools import pairwise
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -44,7 +44,7 @@ from raftlog.clients.registry.records import (
 FIRST_ID: Final = 1
 LATEST: Final = -1  # The version number that means "the newest version".
 
-Place: TypeAlias = tuple[str, int]  # A subject and a version.
+type Place = tuple[str, int]  # A subject and a version.
 
 
 class _Details(NamedTuple):

@@ -13,7 +13,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from raftlog.base.config.node import Settings
 from raftlog.base.environment import Environment
@@ -36,8 +36,8 @@ from raftlog.node.core.metadata.operator_log import log_lines
 from raftlog.node.core.metadata.replay import apply_in_slices
 from raftlog.node.quorum.states import CommittedBatch, Leadership
 
-Listener: TypeAlias = Callable[[MetadataImage, MetadataDelta], None]
-Reply: TypeAlias = Mapping[str, Any]
+type Listener = Callable[[MetadataImage, MetadataDelta], None]
+type Reply = Mapping[str, Any]
 
 _FINISHED: Final = object()
 

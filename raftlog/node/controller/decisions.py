@@ -23,7 +23,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from itertools import islice
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from msgspec import Struct, field
 
@@ -48,7 +48,7 @@ REPLIES_WAITING_MAX: Final = 20_000
 STEPS_AT_ONCE_MAX: Final = 8  # A decision of more steps is made in later turns of the event loop.
 ENCODED_PER_STEP: Final = 50  # Encoding this many records takes 0.5 ms.
 
-Decide: TypeAlias = Callable[
+type Decide = Callable[
     [MetadataImage], Decision[r.MetadataRecord, Any] | Deciding[r.MetadataRecord, Any]
 ]
 

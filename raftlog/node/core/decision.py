@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Sequence
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final
 
 from msgspec import Struct
-
-Record = TypeVar("Record", covariant=True)
-Reply = TypeVar("Reply", covariant=True)
-Item = TypeVar("Item")
 
 ITEMS_PER_STEP: Final = 10  # This many items take at most 0.2 ms.
 
 
-class Decision(Struct, Generic[Record, Reply], frozen=True):
+class Decision[Record, Reply](Struct, frozen=True):
     """The records to commit, and the reply to send after they are committed.
 
     A decision is valid only for the image that it was made from.
@@ -24,14 +20,14 @@ class Decision(Struct, Generic[Record, Reply], frozen=True):
     reply: Reply
 
 
-Deciding: TypeAlias = Generator[None, None, Decision[Record, Reply]]
+type Deciding[Record, Reply] = Generator[None, None, Decision[Record, Reply]]
 """A decision that may take long, such as one about thousands of partitions.
 
 It yields after each small step.
 """
 
 
-def gathered(items: Iterable[Item]) -> Generator[None, None, list[Item]]:
+def gathered[Item](items: Iterable[Item]) -> Generator[None, None, list[Item]]:
     """Collect the items in a list, and yield after every ITEMS_PER_STEP of them."""
     found = []
     for item in items:

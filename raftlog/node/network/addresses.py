@@ -27,7 +27,7 @@ def kafka_address(address: str | bytes) -> str:
     import ipaddress  # Its import costs 3 ms, and few nodes need it.
 
     parsed = ipaddress.ip_address(address)
-    if parsed.version == 4:
+    if isinstance(parsed, ipaddress.IPv4Address):
         return str(parsed)
     if parsed.ipv4_mapped is not None:
         return str(parsed.ipv4_mapped)

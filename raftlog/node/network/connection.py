@@ -24,7 +24,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from time import perf_counter
-from typing import Any, Final, Protocol, TypeAlias, cast
+from typing import Any, Final, Protocol, cast
 
 from raftlog.base.background import cancel_handler
 from raftlog.base.compiled import mypyc_attr
@@ -61,7 +61,7 @@ JOIN_BYTES_MAX: Final = 16 * 1024
 # The content of a response frame, without its length. None if there is no response (Produce with
 # acks=0). If the connection `sends_files`, a response to Fetch may also have FileRanges, each
 # larger than JOIN_BYTES_MAX, after its first buffer.
-Response: TypeAlias = Sequence[Records] | None
+type Response = Sequence[Records] | None
 
 _PRODUCE: Final = int(ApiKey.PRODUCE)
 
@@ -130,7 +130,7 @@ class RequestContext:
 
 # Gets the context and the body of a request. The body is in the receive buffer, so it is only valid
 # during the call. Raises MalformedFrame to close the connection if the request can't be answered.
-Dispatcher: TypeAlias = Callable[[RequestContext, memoryview], Response | Awaitable[Response]]
+type Dispatcher = Callable[[RequestContext, memoryview], Response | Awaitable[Response]]
 
 
 class LoginSession(Protocol):

@@ -11,7 +11,7 @@ import logging
 import socket
 import ssl
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 from raftlog.base.compiled import mypyc_attr
 from raftlog.base.environment import Buffer, Records
@@ -35,9 +35,9 @@ WRITE_BUFFER_BYTES_MAX: Final = 256 * 1024
 # An upgraded connection with more unsent bytes is closed.
 RAW_SEND_BUFFER_BYTES_MAX: Final = 64 * 1024 * 1024
 
-OnFrame: TypeAlias = Callable[[bytes], None]
-OnClose: TypeAlias = Callable[[], None]
-Send: TypeAlias = Callable[[Sequence[Buffer]], None]
+type OnFrame = Callable[[bytes], None]
+type OnClose = Callable[[], None]
+type Send = Callable[[Sequence[Buffer]], None]
 
 _log = logging.getLogger(__name__)
 

@@ -43,7 +43,7 @@ class NodeNetwork(OsNetwork):
     ) -> tuple[asyncio.Transport, asyncio.BaseProtocol]:
         try:
             transport, protocol = await super().connect(factory, address, port)
-        except (OSError, asyncio.CancelledError):  # The caller's timeout cancels the attempt.
+        except OSError, asyncio.CancelledError:  # The caller's timeout cancels the attempt.
             self._failed_s[address, port] = asyncio.get_running_loop().time()
             raise
         self._failed_s.pop((address, port), None)

@@ -10,7 +10,7 @@ import logging
 import ssl
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.background import TIMER_PRECISION_S, Alarm, BackgroundTasks
 from raftlog.base.environment import Buffer, Network
@@ -71,11 +71,11 @@ class PeerRefused(PeerUnreachable):
     """This node and the other one do not accept each other's certificate or password."""
 
 
-OnResponse: TypeAlias = Callable[[memoryview | PeerUnreachable], None]
+type OnResponse = Callable[[memoryview | PeerUnreachable], None]
 """Called with the body of a response, or with the error. The body is valid only during the call."""
 
 # A request is (api_key, api_version, due_s, timeout_ms, receiver). `due_s` is in the loop's time.
-_Request: TypeAlias = tuple[int, int, float, int, OnResponse | asyncio.Future[memoryview]]
+type _Request = tuple[int, int, float, int, OnResponse | asyncio.Future[memoryview]]
 
 
 class PeerConnection:

@@ -13,7 +13,7 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.config.node import Settings
 from raftlog.base.config.security import OAUTHBEARER, check_mechanisms
@@ -41,7 +41,7 @@ LOGIN_APIS: Final = (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
 # A client must be logged in after this time, unless this node has not answered it yet.
 LOGIN_MS_MAX: Final = 30_000
 
-OnRefused: TypeAlias = Callable[[str, str], None]
+type OnRefused = Callable[[str, str], None]
 
 
 class Logins:

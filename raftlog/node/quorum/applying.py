@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -23,7 +23,7 @@ from raftlog.node.quorum.states import CommittedBatch, Leadership, Snapshot, Sta
 
 DECODED_PER_SLICE: Final = 500  # Records of one entry. They take 2 to 3 ms.
 
-Answer: TypeAlias = Callable[[Offset | ApiError], None]
+type Answer = Callable[[Offset | ApiError], None]
 
 _LAST: Final = object()
 

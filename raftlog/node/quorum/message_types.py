@@ -6,11 +6,11 @@ their keys, and the values of `type`.
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias, TypedDict, final
+from typing import Literal, TypedDict, final
 
 from raftlog.node.quorum.states import Snapshot
 
-Entry: TypeAlias = tuple[bytes, int, int]  # The command, its index and its term.
+type Entry = tuple[bytes, int, int]  # The command, its index and its term.
 
 # --- Raft -----------------------------------------------------------------------------------------
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, cast
 
 from raftlog.base.errors import ErrorCode
 from raftlog.base.protocol.messages import (
@@ -32,13 +32,12 @@ from raftlog.node.network.connection import RequestContext, Response
 
 SMALL_REQUEST_BYTES_MAX: Final = 4096  # Decoding this much takes about a millisecond.
 
-Result = TypeVar("Result")
 
-Reply: TypeAlias = Mapping[str, Any] | Awaitable[Mapping[str, Any]]
-Handler: TypeAlias = Callable[[RequestContext, Fields], Reply]
+type Reply = Mapping[str, Any] | Awaitable[Mapping[str, Any]]
+type Handler = Callable[[RequestContext, Fields], Reply]
 # Gets the body as received and returns the whole response, with its header. It handles its own
 # errors.
-RawHandler: TypeAlias = Callable[[RequestContext, memoryview], Response | Awaitable[Response]]
+type RawHandler = Callable[[RequestContext, memoryview], Response | Awaitable[Response]]
 
 
 def with_decoded(
@@ -74,7 +73,7 @@ def response_of(
     return after_steps(steps, response)
 
 
-async def awaited(result: Result | Awaitable[Result]) -> Result:
+async def awaited[Result](result: Result | Awaitable[Result]) -> Result:
     """Return the result of a function that may or may not be asynchronous."""
     return await result if inspect.isawaitable(result) else result
 

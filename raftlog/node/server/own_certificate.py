@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.config.node import Settings
 from raftlog.base.config.security import HTTPS, SecuritySettings
@@ -28,7 +28,7 @@ AUTHORITY_PLACE: Final = ("security", "ca.pem")
 WILDCARD_HOSTS: Final = ("", "0.0.0.0", "::")
 
 # The words of the command that issues a new certificate, or None if another authority issues it.
-IssueCommand: TypeAlias = Sequence[str | Path] | None
+type IssueCommand = Sequence[str | Path] | None
 
 
 class Flaw(NamedTuple):
@@ -107,7 +107,7 @@ def _flaws_of_listener(
     try:
         stores = read_stores(own)
         certificate = OwnCertificate(own, stores)
-    except (ConfigError, ssl.SSLError):
+    except ConfigError, ssl.SSLError:
         trusts_our_authority = truststore.parts[-2:] == AUTHORITY_PLACE
         if trusts_our_authority and path and not own.ssl_keystore_key and not os.path.lexists(path):
             text = f"the certificate {path} is missing"

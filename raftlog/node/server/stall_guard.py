@@ -120,7 +120,7 @@ async def send_clients_away(
                 with listening.accept()[0] as connection:
                     forget_unsent(connection)
                 return
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError:
             pass  # No descriptor is left. The next tick tries again.

@@ -44,7 +44,7 @@ def committed_segments(data: Path, topic: str) -> dict[str, list[Target]]:
 def _target(path: Path, high_watermark: int, *, is_closed: bool) -> Target:
     try:
         headers = list(iterate_headers(path.read_bytes()))
-    except (OSError, RaftlogError):  # The node is changing the file.
+    except OSError, RaftlogError:  # The node is changing the file.
         headers = []
     batches = [
         range(position, position + header.size_bytes)

@@ -8,7 +8,7 @@ import subprocess
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.clients.children.processes import is_running, raftlog_command
 from raftlog.clients.client.errors import ClientError
@@ -41,7 +41,7 @@ KINDS_OF_LINKS: Final = {
 # By the key `direction` of a step.
 WAYS: Final = {"both": "in both directions", "out": "for outgoing data", "in": "for incoming data"}
 
-Pairs: TypeAlias = Sequence[tuple[int, int]]
+type Pairs = Sequence[tuple[int, int]]
 
 
 class Faults:

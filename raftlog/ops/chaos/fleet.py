@@ -193,7 +193,7 @@ class Fleet:
     def _start(self, kind: Spec) -> NodeProcess:
         self._count += 1
         name = f"{kind.name}.{self._count}"
-        common = self._common | ({"topic": kind.topic} if kind.topic else {})
+        common: dict[str, Any] = self._common | ({"topic": kind.topic} if kind.topic else {})
         spec = dataclasses.replace(
             kind, name=name, number=self._count * NUMBERS_PER_CLIENT, **common
         )

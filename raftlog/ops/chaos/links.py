@@ -23,7 +23,7 @@ import struct
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftlog.base.background import cancel_and_wait
 from raftlog.base.protocol.node_clients import is_node
@@ -50,8 +50,6 @@ UNKNOWN: Final = 0  # The node of a connection without a node's client id. It ha
 # Length, API key, version, correlation id, length of the client id.
 _REQUEST_HEADER: Final = struct.Struct(">ihhih")
 _NODE_ID: Final = re.compile(r"\d+")
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -154,7 +152,7 @@ class Network:
     def _direction(self, source: int, target: int, kind: str) -> Direction:
         return self._directions.setdefault((source, target, kind), Direction())
 
-    def _call(self, work: Coroutine[Any, Any, T]) -> T:
+    def _call[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(CALL_TIMEOUT_S)
 
 

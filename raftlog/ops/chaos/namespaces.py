@@ -18,7 +18,7 @@ import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.base.system import namespaces
 from raftlog.clients.client.errors import ClientError
@@ -35,8 +35,6 @@ _TCP: Final = 6
 # Positions in an IPv4 header.
 _PROTOCOL_BYTE: Final = 9
 _DESTINATION_BYTES: Final = slice(16, 20)
-
-T = TypeVar("T")
 
 
 def address_of(node_id: int) -> str:
@@ -194,7 +192,7 @@ def _make_port(node_id: int) -> _Port:
     return _Port(namespace, device)
 
 
-def _in_thread(work: Callable[[], T]) -> T:
+def _in_thread[T](work: Callable[[], T]) -> T:
     """Call `work` in a new thread, and return its result."""
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(work).result()

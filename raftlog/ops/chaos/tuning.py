@@ -7,9 +7,9 @@ hides the pauses that users would see. So the scenarios of failovers have `tuned
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
-Settings: TypeAlias = Mapping[str, int]
+type Settings = Mapping[str, int]
 
 # Short, so that a client soon finds the successor of a leader that does not respond.
 METADATA_REFRESH_MS: Final = 400

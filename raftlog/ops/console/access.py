@@ -7,7 +7,7 @@ the reason instead of an error.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from starlette.requests import Request
 
@@ -25,8 +25,6 @@ from raftlog.clients.client.errors import NotAuthorized, Refused
 from .page import cluster_of, if_possible
 
 SUPER_USERS: Final = "super.users"
-
-T = TypeVar("T")
 
 
 class Hidden(NamedTuple):
@@ -72,7 +70,7 @@ def acls_for(brokers: Brokers, user: str | None, **resources: Any) -> list[Acl]:
     return list(dict.fromkeys(acl for each in users for acl in admin.list_acls(each, **resources)))
 
 
-async def seen(
+async def seen[T](
     request: Request,
     name: Hashable,
     function: Callable[..., T],

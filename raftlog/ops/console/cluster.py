@@ -12,7 +12,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftlog.clients.admin.evidence import Evidence
 from raftlog.clients.admin.poller import ClusterPoller
@@ -40,8 +40,6 @@ REFRESH_WAIT_S: Final = 0.5
 # open page does not wait, and a later visit does not show what the last one saw.
 STALE_S: Final = 10.0
 
-T = TypeVar("T")
-
 
 class Busy(ClientError):
     """Too many requests are waiting."""
@@ -54,7 +52,7 @@ class Workers:
         self._threads = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="console")
         self._waiting = 0
 
-    async def run(self, function: Callable[[], T]) -> T:
+    async def run[T](self, function: Callable[[], T]) -> T:
         """Call a function in a thread. Raises Busy."""
         if self._waiting >= WAITING_MAX:
             raise Busy("the cluster answers too slowly for so many requests; try again in a moment")
@@ -95,18 +93,18 @@ class Cluster:
         self._kept: dict[str, Any] = {}
         self._in_flight: dict[Hashable, asyncio.Task[Answer]] = {}
 
-    async def ask(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
+    async def ask[T](self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
         """Call `function(brokers, …)` in a thread. Raises ClientError."""
         return await self._workers.run(lambda: self._call(function, *arguments, **options))
 
-    async def run(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
+    async def run[T](self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
         """Call `function(session, …)` in a thread, for work that creates its own clients.
 
         Raises ClientError.
         """
         return await self._workers.run(lambda: function(self.session, *arguments, **options))
 
-    async def do(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
+    async def do[T](self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
         """Like `ask`, for a change to the cluster. It clears the cache, also if it fails.
 
         Raises ClientError.
@@ -116,7 +114,7 @@ class Cluster:
         finally:
             self.forget()
 
-    async def known(
+    async def known[T](
         self, name: Hashable, function: Callable[..., T], *arguments: Any, fresh_s: float = FRESH_S
     ) -> T:
         """Return the cached result of `function(brokers, …)`, and refresh it after `fresh_s`.
@@ -127,7 +125,7 @@ class Cluster:
         """
         return await self._known(name, function, arguments, fresh_s=fresh_s, wait_s=REFRESH_WAIT_S)
 
-    async def known_soon(
+    async def known_soon[T](
         self, name: Hashable, function: Callable[..., T], *arguments: Any, fresh_s: float = FRESH_S
     ) -> T | None:
         """Like `known`, for an optional part of a page.
@@ -144,7 +142,7 @@ class Cluster:
         asked.add_done_callback(lambda task: task.cancelled() or task.exception())
         return asked.result() if done and asked.exception() is None else None
 
-    async def current(
+    async def current[T](
         self, name: Hashable, function: Callable[[Brokers], T], *, fresh_s: float = FRESH_S
     ) -> T:
         """Like `known`, but never return a stale result, however long the request takes.
@@ -163,7 +161,7 @@ class Cluster:
         """
         return await self.polled("evidence", lambda evidence: evidence)
 
-    async def polled(self, name: Hashable, function: Callable[[Evidence], T]) -> T:
+    async def polled[T](self, name: Hashable, function: Callable[[Evidence], T]) -> T:
         """Ask all nodes, and return the current `function(evidence)`. Raises ClientError."""
 
         def look(_brokers: Brokers) -> T:
@@ -176,7 +174,7 @@ class Cluster:
 
         return await self.current(name, look, fresh_s=EVIDENCE_FRESH_S)
 
-    async def _known(
+    async def _known[T](
         self,
         name: Hashable,
         function: Callable[..., T],
@@ -213,7 +211,7 @@ class Cluster:
             asked.add_done_callback(lambda task: self._cache_answer(name, task))
         return asked
 
-    def kept(self, name: str, make: Callable[[], T]) -> T:
+    def kept[T](self, name: str, make: Callable[[], T]) -> T:
         """Return state that a page keeps between requests, such as the history of a plot.
 
         `make` creates it.
@@ -251,7 +249,7 @@ class Cluster:
         while len(self._answers) > ANSWERS_KEPT_MAX:
             self._answers.popitem(last=False)
 
-    def _call(self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
+    def _call[T](self, function: Callable[..., T], *arguments: Any, **options: Any) -> T:
         """Call a function with connections from the pool.
 
         Each call has connections of its own, because a connection allows only one request at a

@@ -55,7 +55,7 @@ def cells_of(value: bytes | None, chosen: Sequence[str]) -> Cells | None:
             for path, field in fields.items()
             if field is not MISSING
         }
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 
@@ -147,7 +147,7 @@ def csv_fields(record: Consumed, columns: Sequence[str]) -> bytes:
             for field in fields
         ]
         texts.append("")  # The column `_value`.
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         texts = [*[""] * len(columns), (record.value or b"").decode(errors="backslashreplace")]
     when = "" if record.timestamp_ms is None else iso_time(record.timestamp_ms)
     key = (record.key or b"").decode(errors="backslashreplace")

@@ -6,7 +6,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
@@ -42,8 +42,6 @@ MESSAGE_LENGTH_MAX: Final = 800
 REFRESH_HEADER: Final = "x-refresh"  # It marks requests that only update parts of a page.
 NEEDS_ESCAPE: Final = re.compile("[/%~]")
 TILDE_ESCAPE: Final = re.compile("~([0-9A-F]{2})")
-
-T = TypeVar("T")
 
 
 def cluster_of(request: Request) -> Cluster:
@@ -93,7 +91,7 @@ async def render_aside(request: Request, template: str, **values: Any) -> Respon
     return await cluster_of(request).run(lambda _session: render(request, template, **values))
 
 
-async def if_possible(answer: Awaitable[T]) -> T | None:
+async def if_possible[T](answer: Awaitable[T]) -> T | None:
     """Await an optional part of a page. Returns None after a ClientError."""
     try:
         return await answer

@@ -74,7 +74,7 @@ async def _page_at(request: Request, query: bytes) -> HTMLResponse | None:
         if is_page and route.matches(scope)[0] is Match.FULL:
             try:
                 page = await route.endpoint(Request(scope, request.receive))
-            except (ClientError, RaftlogError, HTTPException):
+            except ClientError, RaftlogError, HTTPException:
                 return None
             return page if isinstance(page, HTMLResponse) else None
     return None

@@ -144,7 +144,7 @@ def main() -> None:
     lower_own_priority()
     try:
         result = result_of(job)
-    except (OutOfMemory, MemoryError):
+    except OutOfMemory, MemoryError:
         result = Result(problem=str(too_large(job.limits)))
     except (ClientError, RaftlogError) as error:
         result = Result(

@@ -169,7 +169,7 @@ def layout_of(value: bytes) -> str:
         return ""
     try:
         return COMPACT if msgspec.json.format(value, indent=-1) == value else ONE_LINE
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
 
 

@@ -12,7 +12,7 @@ import struct
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, BinaryIO, Final, TypeAlias
+from typing import Any, BinaryIO, Final
 
 from msgspec import Struct
 
@@ -62,7 +62,7 @@ from raftlog.node.storage.side_files import checked_json
 from raftlog.node.storage.side_files.checkpoints import FIRST_SEGMENTS, TOPIC_IDS
 from raftlog.ops.datadir.unpacking import UNPACKED_MIB_MAX, unpack
 
-Entry: TypeAlias = dict[str, Any]
+type Entry = dict[str, Any]
 """One entry of a file.
 
 Its `type` is batch, record, index, timeindex, aborted (transaction), producer, checkpoint, property

@@ -167,7 +167,7 @@ def from_kafka(config: Path) -> Examined:
     try:
         settings = load(overrides=kept | variables)
         identity, image = _examine(settings)
-    except (ConfigError, CannotMigrate):
+    except ConfigError, CannotMigrate:
         if obstacles:  # They are the likely cause.
             raise CannotMigrate("; ".join(obstacles)) from None
         raise
@@ -468,7 +468,7 @@ def _outdated_vote(settings: Settings, image: MetadataImage) -> Iterator[str]:
             and state["currentVoters"] != [{"voterId": settings.node_id}]
             and state["leaderEpoch"] == image.epoch
         )
-    except (ValueError, KeyError, TypeError):  # Only Kafka writes other fields.
+    except ValueError, KeyError, TypeError:  # Only Kafka writes other fields.
         return
     if is_outdated:
         yield (

@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from pathlib import Path
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftlog.base.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.base.slices import at_once
@@ -56,8 +56,6 @@ DIRECTORY_CHECKPOINTS: Final = (
     checkpoints.FIRST_SEGMENTS,
     checkpoints.TOPIC_IDS,
 )
-
-Content = TypeVar("Content")
 
 
 class DamagedSegment(NamedTuple):
@@ -107,7 +105,7 @@ class DirectoryCheck:
             return None
         return stored.offsets.get(log)
 
-    def parse(
+    def parse[Content](
         self, path: Path, parse: Callable[[bytes], Content], *, is_synced: bool = True
     ) -> Content | None:
         """Return the content of a small file, or None if it is missing or damaged.
@@ -117,9 +115,9 @@ class DirectoryCheck:
         try:
             with open(native_path(path), "rb", opener=open_file) as file:
                 return parse(file.read())
-        except (FileNotFoundError, PermissionError):  # The doctor reports files of another user.
+        except FileNotFoundError, PermissionError:  # The doctor reports files of another user.
             return None
-        except (ValueError, OSError):
+        except ValueError, OSError:
             if is_synced:
                 self.damaged_files.append(str(path))
             return None
@@ -193,7 +191,7 @@ class LogCheck:
             return stored_offset
         try:
             names = os.listdir(native_path(self._path))
-        except (FileNotFoundError, PermissionError):
+        except FileNotFoundError, PermissionError:
             return found_offset
         bases = (base_of(name) for name in names if name.endswith((LOG_SUFFIX, LOG_SUFFIX + SWAP)))
         if min(bases, default=None) != found_offset:

@@ -296,7 +296,7 @@ def begins_inside(segment: Segment, previous: Segment) -> bool:
         start = _indexed_position(path.with_suffix(INDEX_SUFFIX), previous.size_bytes)
         batches = _batches(path, Scan(start, previous.size_bytes, crc=False))
         return any(header.end_offset > base_offset for _, header, _ in batches)
-    except (FileNotFoundError, PermissionError):  # The doctor reports files of another user.
+    except FileNotFoundError, PermissionError:  # The doctor reports files of another user.
         return False
     except OSError as error:
         if error.errno != errno.EIO:  # The check of the previous segment reports a read error.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.errors import ApiError, MalformedBatch, MessageTooLarge
 from raftlog.base.ids import Offset, TopicPartition
@@ -27,7 +27,7 @@ LARGE_FETCH: Final = FetchLimits(
 FETCHED_BYTES_MAX: Final = 64 * 1024 * 1024
 FETCHES_MAX: Final = 100
 
-_Place: TypeAlias = tuple[TopicPartition, Offset]
+type _Place = tuple[TopicPartition, Offset]
 
 
 def bad_batches_of(brokers: Brokers, readings: Sequence[Reading]) -> dict[_Place, BadBatch]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system import sockets
@@ -23,8 +23,6 @@ from .facts import Broker
 # The share of the timeout to wait for the active controller. It is longer than an election.
 CONTROLLER_SHARE: Final = 0.6
 ACCEPT_S: Final = 1.0  # The kernel accepts a connection even for a process that stands still.
-
-T = TypeVar("T")
 
 
 def probe(session: Session, server: Address) -> WireClient | ClientError:
@@ -117,7 +115,7 @@ class AnsweringBrokers(Brokers):
             return {group: self.known_coordinators[group] for group in groups}
         return super().coordinators(groups)
 
-    def ask_leaders(
+    def ask_leaders[T](
         self,
         partitions: Iterable[TopicPartition],
         ask: Callable[[int, Sequence[TopicPartition]], Mapping[TopicPartition, T]],

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.work_report import TopicWork
@@ -39,8 +39,8 @@ RESTARTS_KEPT_MAX: Final = 100
 SKEWED_SHARE: Final = 0.8
 SKEWED_LAG_MIN: Final = 1000
 
-Commits: TypeAlias = Mapping[TopicPartition, Commit]
-StableEnds: TypeAlias = Callable[[Sequence[TopicPartition]], Mapping[TopicPartition, int]]
+type Commits = Mapping[TopicPartition, Commit]
+type StableEnds = Callable[[Sequence[TopicPartition]], Mapping[TopicPartition, int]]
 
 
 @dataclass(frozen=True)

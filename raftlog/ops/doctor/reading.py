@@ -6,7 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.ids import (
     GROUP_METADATA_TOPIC,
@@ -49,7 +49,7 @@ from raftlog.pipelines.pipeline.sources import size_limits
 from .checks.clients import FAR_BEHIND_MS, LATE_MS, REBALANCES_MIN, REBALANCING_MS_MIN
 from .facts import Clock, Facts, Reading
 
-_GroupPartition: TypeAlias = tuple[str, TopicPartition]
+type _GroupPartition = tuple[str, TopicPartition]
 
 READING_KINDS: Final[tuple[GroupKind, ...]] = ("consumer", "queue", "sink", "sql")
 UNATTENDED_MS_MAX: Final = 60_000  # Shorter than this, it may be a deployment.

@@ -53,7 +53,7 @@ def _state_of(path: Path) -> str | None:
     """
     try:
         content = path.read_bytes()
-    except (FileNotFoundError, PermissionError):  # Another check reports files of another user.
+    except FileNotFoundError, PermissionError:  # Another check reports files of another user.
         return None
     try:
         parse_partition_metadata(content.decode())

@@ -6,7 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftlog.clients.client.errors import ClientError
 
@@ -15,10 +15,8 @@ REST_FACTOR: Final = 10  # Each further second is followed by a pause of this ma
 REST_S_MAX: Final = 120.0
 AGE_S_MAX: Final = 600.0  # An older result is no evidence.
 
-Result = TypeVar("Result")
 
-
-class Watch(Generic[Result]):
+class Watch[Result]:
     """Runs `diagnose` on demand in a thread, one call at a time. One thread may call `newest`."""
 
     def __init__(

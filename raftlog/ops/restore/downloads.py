@@ -263,7 +263,7 @@ class _Downloader:
                     f"{source.key}{LOG}", start=0, end=source.size_bytes or OBJECT_BYTES_MAX
                 )
             )
-        except (ObjectMissing, ObjectDamaged):
+        except ObjectMissing, ObjectDamaged:
             return
 
         is_after_damage = False

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -52,9 +52,9 @@ from raftlog.node.core.sharing.records_in_flight import count_finished
 BATCH_BYTES: Final = 64 * 1024  # A batch is closed at this size.
 
 # Whole batches in the order of the log. It may be read several times.
-BackupBatches: TypeAlias = Iterable[bytes]
-ValueKey: TypeAlias = tuple[type, Key]  # Keys are tuples, so those of different kinds can be equal.
-_Reason: TypeAlias = Literal["start", "end", "moment", "recreated", "transaction"]
+type BackupBatches = Iterable[bytes]
+type ValueKey = tuple[type, Key]  # Keys are tuples, so those of different kinds can be equal.
+type _Reason = Literal["start", "end", "moment", "recreated", "transaction"]
 
 
 @dataclass(frozen=True, slots=True, order=True)

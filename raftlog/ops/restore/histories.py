@@ -9,12 +9,12 @@ epoch wins.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from raftlog.base.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset
 from raftlog.node.core.log.epochs import EpochCache
 
-Entries: TypeAlias = Sequence[tuple[LeaderEpoch, Offset]]
+type Entries = Sequence[tuple[LeaderEpoch, Offset]]
 """Leader epochs, each with its first offset."""
 
 

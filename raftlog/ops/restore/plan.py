@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.errors import CorruptMessage, InvalidRecord, ObjectDamaged
 from raftlog.base.ids import (
@@ -49,7 +49,7 @@ from raftlog.ops.restore.transactions import (
 
 RECORDS_PER_BATCH: Final = 500
 
-_OffsetsByTopic: TypeAlias = Mapping[TopicName, Mapping[OffsetKey, OffsetValue]]
+type _OffsetsByTopic = Mapping[TopicName, Mapping[OffsetKey, OffsetValue]]
 
 
 class NewLog(NamedTuple):

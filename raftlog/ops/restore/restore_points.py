@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 from raftlog.base.environment import ObjectStore
 from raftlog.base.errors import ObjectDamaged, ObjectMissing
@@ -45,7 +45,7 @@ NO_RESTORE_POINT: Final = (
     "Reset the groups to before `complete until`"
 )
 
-At: TypeAlias = int | Literal["latest"] | None
+type At = int | Literal["latest"] | None
 """Where all partitions are cut: at a time in milliseconds, or at the newest restore point.
 
 None also means the newest restore point, but with the newest metadata. Its later records can be

@@ -116,7 +116,7 @@ def salvage_changed(content: bytes, manifest: Manifest) -> Iterator[Batch | None
     size_bytes = manifest.chunk_index.original_file_size
     try:
         batches, _ = _split(content)
-    except (CorruptMessage, UnsupportedForMessageFormat):
+    except CorruptMessage, UnsupportedForMessageFormat:
         batches = []
     if not batches or sum(len(batch.content) for batch in batches) != size_bytes:
         yield from salvage(content, size_bytes)
@@ -200,7 +200,7 @@ def _whole_at(view: memoryview, position: int, end_offset: Offset) -> BatchHeade
         return None
     try:
         header = verify(view, position)
-    except (CorruptMessage, UnsupportedForMessageFormat):
+    except CorruptMessage, UnsupportedForMessageFormat:
         return None
     after = position + header.size_bytes
     if (

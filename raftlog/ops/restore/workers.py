@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.base.background import cancel_and_wait
 from raftlog.clients.client.progress import OnProgress, Progress
@@ -13,12 +13,10 @@ MANIFESTS_AT_ONCE: Final = 64
 PARTITIONS_AT_ONCE: Final = 12  # Each may hold several MiB of records in memory.
 REPORTS_MAX: Final = 500  # A step reports its progress about this many times at most.
 
-_Item = TypeVar("_Item")
 
-
-async def for_each(
-    items: Sequence[_Item],
-    work: Callable[[_Item], Awaitable[None]],
+async def for_each[Item](
+    items: Sequence[Item],
+    work: Callable[[Item], Awaitable[None]],
     *,
     at_once: int,
     text: str = "",

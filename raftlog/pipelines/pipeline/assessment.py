@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import TypeAlias
 
 from raftlog.base.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, TopicPartition
 from raftlog.clients.admin.queries.transactions import open_transactions, owners_of
@@ -22,8 +21,8 @@ from .reports import LIVE_STATES, WORKING_STATES, JobStatus, with_notes
 from .sources import sources_of
 from .verdict import verdict
 
-Positions: TypeAlias = Mapping[TopicPartition, Position]
-Sources: TypeAlias = dict[tuple[TopicPartition, Position], Source]
+type Positions = Mapping[TopicPartition, Position]
+type Sources = dict[tuple[TopicPartition, Position], Source]
 
 
 def list_jobs(brokers: Brokers) -> list[JobStatus]:

@@ -11,13 +11,13 @@ import hashlib
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from .problems import Problem
 
-SortedOffsets: TypeAlias = Mapping[int, Sequence[int]]  # By partition.
+type SortedOffsets = Mapping[int, Sequence[int]]  # By partition.
 # How a sink writes its table. It is None if a repair would need further options.
-RepairMode: TypeAlias = Literal["append", "upsert"] | None
+type RepairMode = Literal["append", "upsert"] | None
 
 
 @dataclass(frozen=True)

@@ -66,7 +66,7 @@ class Dismissals:
             self._read_until(time.monotonic() + duration_s)
         except Refused as error:
             self._is_denied = error.code == Code.TOPIC_AUTHORIZATION_FAILED
-        except (ClientError, RaftlogError):
+        except ClientError, RaftlogError:
             pass
 
     def _read_until(self, deadline_s: float) -> None:

@@ -39,7 +39,7 @@ def delete_guarded(brokers: Brokers, group: str) -> None:
 def _is_stopped_queue(brokers: Brokers, group: str) -> bool:
     try:
         found = describe_group(brokers, group)
-    except (NotAuthorized, NotFound):  # The deletion has its own answer for these.
+    except NotAuthorized, NotFound:  # The deletion has its own answer for these.
         return False
     return found is not None and found.type == SHARE and not found.members
 

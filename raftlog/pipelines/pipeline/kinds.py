@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 # The name of the command, which is also the key in a job file. A job's report may have any other
 # string: a kind from a later release, or "unknown" if the report can't be read.

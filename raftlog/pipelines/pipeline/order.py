@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
 from raftlog.base.grouping import grouped
 
 from .kinds import properties_of
 from .reports import WORKING_STATES, JobStatus
 
-T = TypeVar("T")
 
-
-def reached(starts: Iterable[T], step: Callable[[T], Iterable[T]]) -> set[T]:
+def reached[T](starts: Iterable[T], step: Callable[[T], Iterable[T]]) -> set[T]:
     """Return the starts, and all that any number of steps lead to."""
     found = new = set(starts)
     while new := {each for start in new for each in step(start)} - found:

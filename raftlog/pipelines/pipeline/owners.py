@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple
 
 from raftlog.base.errors import RaftlogError
 from raftlog.base.grouping import grouped
@@ -66,7 +66,7 @@ from .same_work import series_of, superseded_names
 from .status import read_statuses
 
 # A `copy` is a group whose offsets a mirror has committed.
-GroupKind: TypeAlias = Literal["consumer", "throwaway", "queue", "sink", "sql", "copy", "internal"]
+type GroupKind = Literal["consumer", "throwaway", "queue", "sink", "sql", "copy", "internal"]
 
 NAMED_BY_JOB: Final = (JOB_TOPIC_PREFIX, CAPTURE_TOPIC_PREFIX)
 # Readers that forward deletes store this with their committed offsets.

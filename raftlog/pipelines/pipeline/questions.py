@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from .problems import Cause, Problem
 
 # These are also the keys in the figures of a problem. The value has ids, separated by spaces.
-Question: TypeAlias = Literal["loss", "change"]
+type Question = Literal["loss", "change"]
 
 
 def ids_in(problems: Iterable[Problem], question: Question) -> frozenset[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -31,7 +31,7 @@ from .traffic import Traffic, without_message
 JobState = Literal[
     "running", "differs", "retrying", "stuck", "stopped", "dead", "ended", "paused", "starting"
 ]
-Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1e9)]  # Checked in a stored report.
+type Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e9)]  # Checked in a stored report.
 
 LIVE_STATES: Final = ("starting", "running", "differs", "retrying", "stuck")
 # In these states, a job checks its own position, which is ahead of the stored one.

@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from itertools import accumulate
-from typing import Any, Final, TypeVar, get_args
+from typing import Any, Final, get_args
 
 import msgspec
 
@@ -46,8 +46,6 @@ from .links import Destination, Difference, Link
 from .own_topics import BATCH_BYTES_MAX, ensure_topic, has_topic, records_in
 from .problems import Cause, Form, Problem, differences_in, explains_state, form_of
 from .reports import LIVE_STATES, JobState, JobStatus, Run, continued
-
-T = TypeVar("T")
 
 VERSION: Final = 1
 KEY: Final = b"status"
@@ -263,7 +261,7 @@ def decode(name: str, record: Record) -> JobStatus | None:
     """Return the status in a record, or None if it is not one that this release understands."""
     try:
         fields = json.loads(record.value or b"")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(fields, dict) or fields.get("version") != VERSION:
         return None
@@ -316,11 +314,11 @@ def _problems(value: Any) -> Iterator[Problem]:
             yield _converted(each, Problem) or unknown
 
 
-def _converted(value: Any, kind: type[T]) -> T | None:
+def _converted[T](value: Any, kind: type[T]) -> T | None:
     """Return None for a value of another type. The way through JSON refuses surrogates and NaN."""
     try:
         return msgspec.json.decode(msgspec.json.encode(value), type=kind)
-    except (ValueError, msgspec.MsgspecError, RecursionError):
+    except ValueError, msgspec.MsgspecError, RecursionError:
         return None
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from pyarrow import types
 
@@ -23,9 +23,9 @@ from raftlog.clients.registry.formats.avro_types import AvroField, AvroType
 from .decoding import kind_of
 from .formats.types import LISTS, Type, is_one_of
 
-Place: TypeAlias = tuple[str | int, ...]  # The names and indexes that lead to a field.
+type Place = tuple[str | int, ...]  # The names and indexes that lead to a field.
 # The arguments are the place of a field, and the object that has the field.
-IsAbsent: TypeAlias = Callable[[Place, dict[str, Any]], bool]
+type IsAbsent = Callable[[Place, dict[str, Any]], bool]
 
 SCHEMAS_KEPT_MAX: Final = 16
 
@@ -108,7 +108,7 @@ def _is_default(value: Any, field: AvroField | None, schema: Any) -> bool:
     try:
         default = Writer(schema.types, VALUES_MAX).whole(holder, {})
         return Writer(schema.types, VALUES_MAX).whole(holder, {field.name: value}) == default
-    except (Mismatch, BeyondLimit):
+    except Mismatch, BeyondLimit:
         return False
 
 

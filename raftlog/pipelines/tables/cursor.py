@@ -6,7 +6,7 @@ A malformed string raises no error. It is marked in `is_bad`, and its results ar
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -14,8 +14,6 @@ import pyarrow.compute as pc
 
 LAST_SHIFT: Final = 63  # The tenth byte of a varint has only one bit.
 LONG_BYTES_MIN: Final = 400  # Strings with a lower average size are copied faster by `take`.
-
-T = TypeVar("T")
 
 
 class Cursor:
@@ -42,7 +40,7 @@ class Cursor:
     def __len__(self) -> int:
         return len(self.at)
 
-    def among(self, indexes: np.ndarray, read: Callable[[Cursor], T], *, passes: int = 1) -> T:
+    def among[T](self, indexes: np.ndarray, read: Callable[[Cursor], T], *, passes: int = 1) -> T:
         """Call `read` for only some of the strings. `passes` is how often the caller does so."""
         some = Cursor(self.data, self.at[indexes], self.ends[indexes])
         some.is_bad = self.is_bad[indexes]

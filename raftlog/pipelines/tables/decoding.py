@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -46,9 +46,9 @@ SCHEMAS_KEPT_MAX: Final = 100
 WARNINGS_KEPT_MAX: Final = 10_000
 
 # Why records do not fit, by their row. Each completes "the value …", and may be a Misfit.
-Reasons: TypeAlias = dict[int, str]
+type Reasons = dict[int, str]
 # The result is a mask of the payloads that were read, their columns, and their problems.
-FastPath: TypeAlias = Callable[[pa.BinaryArray], tuple[np.ndarray, pa.StructArray, Problems]]
+type FastPath = Callable[[pa.BinaryArray], tuple[np.ndarray, pa.StructArray, Problems]]
 
 
 class Piece(NamedTuple):
@@ -331,5 +331,5 @@ def null_word_warner(topic: str, warn: Callable[[str], None]) -> Callable[[str],
 def _json_or_text(text: str | None) -> Any:
     try:
         return None if text is None else parsed(text)
-    except (Mismatch, BeyondLimit):
+    except Mismatch, BeyondLimit:
         return text

@@ -155,7 +155,9 @@ def from_stored(array: pa.Array, kind: Type) -> pa.Array:
         return pa.StructArray.from_arrays(fields, fields=list(kind), mask=array.is_null())
     if types.is_map(kind):
         entries = as_entries(array) if types.is_map(array.type) else array
-        keys, items = map(from_stored, entries.flatten().flatten(), (kind.key_type, kind.item_type))
+        keys, items = map(
+            from_stored, entries.flatten().flatten(), (kind.key_type, kind.item_type), strict=True
+        )
         return pa.MapArray.from_arrays(
             offsets_of(entries), keys, items, type=kind, mask=array.is_null()
         )

@@ -79,7 +79,11 @@ def stream_of(frame: Any) -> Iterator[pa.RecordBatchReader]:
         schema = stream.schema
         if is_relation:
             schema = pa.schema(
-                zip(schema.names, map(with_json, schema.types, frame.types), strict=True)
+                zip(
+                    schema.names,
+                    map(with_json, schema.types, frame.types, strict=True),
+                    strict=True,
+                )
             )
         elif is_pandas:
             _check_json(frame, schema)
@@ -221,7 +225,7 @@ def _differs(given: Any, sent: Any) -> bool:
         # Embeddings are long, and Arrow keeps or widens their floats.
         if type(given) is np.ndarray and given.dtype.kind == "f":
             return not np.array_equal(given, np.array(sent, np.float64), equal_nan=True)
-        return any(map(_differs, given, sent))
+        return any(map(_differs, given, sent, strict=False))
     if given is np.ma.masked:
         return True
     if isinstance(given, datetime) and isinstance(sent, datetime) and given.tzinfo and sent.tzinfo:

@@ -35,7 +35,7 @@ def with_index(stream: pa.RecordBatchReader, row_count: int | None) -> pa.Record
             str(each["name"]): range(each["start"], each["stop"], each["step"]) for each in regular
         }
         stale = [name for name, numbers in ranges.items() if len(numbers) != row_count]
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError):
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError:
         raise InvalidArgument("the table has metadata of pandas that can't be read") from None
     if stale:
         raise InvalidArgument(

@@ -21,7 +21,7 @@ def lost_null(schema: Protobuf, text: bytes) -> str | None:
     """Return the path of the first null in this JSON whose field has no presence."""
     try:
         return _lost_null(schema.types, *schema.typed(parsed(text))) if b"null" in text else None
-    except (Mismatch, BeyondLimit):  # The codec will report this error.
+    except Mismatch, BeyondLimit:  # The codec will report this error.
         return None
 
 

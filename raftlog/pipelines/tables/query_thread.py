@@ -13,13 +13,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 from threading import Thread
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 WAIT_S: Final = 0.2  # On Windows, a signal does not end a wait.
 
-T = TypeVar("T")
-Outcome: TypeAlias = tuple[Any, BaseException | None]
-Call: TypeAlias = tuple[Callable[[], Any], SimpleQueue[Outcome]]  # The queue gets its outcome.
+type Outcome = tuple[Any, BaseException | None]
+type Call = tuple[Callable[[], Any], SimpleQueue[Outcome]]  # The queue gets its outcome.
 
 
 class QueryThread:
@@ -35,7 +34,7 @@ class QueryThread:
         self._thread = Thread(target=self._work, name="raftlog-sql", daemon=True)
         self._thread.start()
 
-    def compute(self, call: Callable[[], T]) -> T:
+    def compute[T](self, call: Callable[[], T]) -> T:
         """Return the result of a call, or raise its error.
 
         If the wait is interrupted, the call continues until `halt` or `close`.

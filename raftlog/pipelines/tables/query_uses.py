@@ -9,14 +9,14 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import PurePath
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.clients.records.formats.values import is_null_word
 from raftlog.clients.records.schemas.declared_types import ITEM, Place
 
 from .formats.simple_values import PLAIN_NUMBER
 
-Node: TypeAlias = dict[str, Any]  # A part of a query that DuckDB has parsed.
+type Node = dict[str, Any]  # A part of a query that DuckDB has parsed.
 
 NUMBER_FUNCTION: Final = re.compile(
     r"[-+*/%^]|//|\*\*|min|max|least|greatest|sum|avg|mean|median|abs|round|floor|ceil"

@@ -6,7 +6,7 @@ import base64
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
 from itertools import islice, repeat
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -43,8 +43,6 @@ TEXT_END: Final = 100  # This position is beyond the text of any time.
 SECONDS: Final = pa.decimal128(28, 9)
 PLAIN_SCALES: Final = range(7)  # Arrow writes these decimals without an exponent, and faster.
 
-T = TypeVar("T")
-
 
 def json_rows(
     batch: pa.RecordBatch, wanted: Type = UNKNOWN, *, is_avro: bool = False
@@ -58,7 +56,7 @@ def json_rows(
     return map(dict, map(zip, repeat(batch.schema.names), rows))
 
 
-def converted_columns(
+def converted_columns[T](
     batch: pa.RecordBatch, wanted: Type, convert: Callable[..., T], *, is_avro: bool
 ) -> list[T]:
     """Call `convert` like `json_values` for each column. Raises InvalidArgument."""

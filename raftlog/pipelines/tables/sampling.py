@@ -798,6 +798,6 @@ def _decoded(decode: Callable[[bytes], Any], payloads: pa.BinaryArray) -> list[A
     for payload in payloads.to_pylist():
         try:  # noqa: SIM105  # `suppress` would add half to the time.
             found.append(decode(payload))
-        except (Mismatch, BeyondLimit, Unconvertible):
+        except Mismatch, BeyondLimit, Unconvertible:
             pass
     return found

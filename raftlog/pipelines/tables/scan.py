@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Mapping
 from itertools import pairwise
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -21,7 +21,7 @@ from raftlog.clients.records.text.record_types import Consumed
 
 from .unpacking import unpack, unpack_one_by_one
 
-Offsets: TypeAlias = Mapping[int, range]  # By partition.
+type Offsets = Mapping[int, range]  # By partition.
 
 ROWS_MAX: Final = 16_384  # The limit for one chunk.
 FEW_ROWS_MAX: Final = 10  # So few records are unpacked faster one by one.

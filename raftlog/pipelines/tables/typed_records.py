@@ -93,7 +93,7 @@ def types_in(header: bytes | None) -> Type:
     """Return the fields that a header names, in its order. A damaged header names none."""
     try:
         columns = parse_columns((header or b"").decode())
-    except (InvalidArgument, UnicodeError):
+    except InvalidArgument, UnicodeError:
         return NO_FIELDS
     fields: dict[str, Type] = {}
     for place, kind in columns.items():

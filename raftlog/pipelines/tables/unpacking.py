@@ -55,7 +55,7 @@ def unpack(parts: Sequence[Packed | Consumed]) -> pa.RecordBatch:
     if parts and len(batches) == len(parts):
         try:
             found = _all_at_once(batches)
-        except (IndexError, RaftlogError):
+        except IndexError, RaftlogError:
             found = None
         if found is not None:
             return found

@@ -11,7 +11,7 @@ from functools import cache, partial
 from itertools import chain, islice, repeat
 from operator import itemgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import pyarrow as pa
 from pyarrow import types
@@ -45,7 +45,7 @@ RAW_VALUE_WINS: Final = (
     "set it to null in a row that you correct"
 )
 
-Contents: TypeAlias = Sequence[bytes | None]  # The key or the value of each row.
+type Contents = Sequence[bytes | None]  # The key or the value of each row.
 
 
 class _Step(NamedTuple):

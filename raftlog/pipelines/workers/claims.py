@@ -7,7 +7,7 @@ worker also repeats its claims regularly, which is how a busy worker notices a n
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.codes import Code
 from raftlog.base.grouping import grouped
@@ -20,7 +20,7 @@ from .locks import Lock, Locks
 CHECK_S: Final = 1.0  # How often to claim. It must be well below the brokers' RESERVE_MS.
 RETRY_S: Final = 0.1  # The pause after a failed claim, in which other requests have their turn.
 
-_Claimed: TypeAlias = dict[tuple[SharePlace, int], Lock]
+type _Claimed = dict[tuple[SharePlace, int], Lock]
 
 
 class Claims:

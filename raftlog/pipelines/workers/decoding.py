@@ -88,7 +88,7 @@ class Decoding:
 def _is_json(value: bytes) -> bool:
     try:
         json.loads(value)  # Unlike msgspec, this accepts the NaN that Python's writers send.
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

@@ -8,7 +8,7 @@ import time
 from collections import deque
 from contextlib import suppress
 from itertools import count
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftlog.base.system.clocks import monotonic_s, wall_ms
 from raftlog.clients.records.due_times import due_ms_in
@@ -24,8 +24,6 @@ CHAIN_LENGTH_MAX: Final = 366  # A daily job can run for a year.
 PATIENCE_S: Final = 2.0
 SAME_TIME_MS: Final = 50  # Jobs whose times are this close may run side by side.
 FROZEN_MS_MIN: Final = 1000  # A smaller difference between the clocks is only a delay.
-
-T = TypeVar("T")
 
 
 class Moment(NamedTuple):
@@ -50,7 +48,7 @@ def is_for_later(record: Consumed) -> bool:
     return False
 
 
-class SkippedWaits(Generic[T]):
+class SkippedWaits[T]:
     """The jobs that wait, in the order of their times."""
 
     def __init__(self, *, must_end: bool) -> None:

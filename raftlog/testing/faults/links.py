@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.environment import Buffer, ListeningSocket, Network
 from raftlog.base.ids import NodeId
@@ -102,7 +102,7 @@ class _SilentTransport:
             link._transport.abort()
 
 
-Silence: TypeAlias = Callable[[Link], bool]  # True for each link that has to be silent.
+type Silence = Callable[[Link], bool]  # True for each link that has to be silent.
 
 
 class Links:

@@ -17,7 +17,7 @@ import inspect
 import uuid
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, TypeAlias, TypedDict
+from typing import Any, Final, TypedDict
 
 from raftlog.base.environment import joined
 from raftlog.base.errors import ErrorCode
@@ -93,8 +93,8 @@ _APIS: Final = {
     if key in API_VERSIONS and key not in (ApiKey.SASL_HANDSHAKE, ApiKey.SASL_AUTHENTICATE)
 }
 
-Handle: TypeAlias = Callable[[RequestContext, memoryview], "Response | Awaitable[Response]"]
-Act: TypeAlias = Callable[["RequestFault", "Request"], Awaitable[Response]]
+type Handle = Callable[[RequestContext, memoryview], "Response | Awaitable[Response]"]
+type Act = Callable[["RequestFault", "Request"], Awaitable[Response]]
 
 
 class Selection(TypedDict, total=False):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.frames import FRAME_LENGTH
@@ -17,7 +16,7 @@ from raftlog.node.network.connection import (
     Slot,
 )
 
-OnTaken: TypeAlias = Callable[[RequestContext, memoryview], Callable[[Response], object] | None]
+type OnTaken = Callable[[RequestContext, memoryview], Callable[[Response], object] | None]
 """Called for a request that the fast path handles. It may return a callback for the response."""
 
 

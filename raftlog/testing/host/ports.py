@@ -50,7 +50,7 @@ class ReservedPorts(OsNetwork):
         if a client has since got the same number on another address.
         """
         reserved = self._bound(port, was_ours=was_ours) if port else self._bound_to_unused()
-        _, port = reserved.getsockname()
+        port = int(reserved.getsockname()[1])
         self._held[port] = reserved
         if not was_ours:
             _recent_ports.append(port)

@@ -6,13 +6,11 @@ They can't import `Cluster` itself, because it imports them.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from raftlog.base.ids import NodeId
 from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.node.server.node import Node
-
-Result = TypeVar("Result")
 
 
 class RunningCluster(Protocol):
@@ -30,8 +28,8 @@ class RunningCluster(Protocol):
 
     def node_at(self, port: int) -> NodeId | None: ...
 
-    def run(self, function: Callable[[], Result]) -> Result: ...
+    def run[Result](self, function: Callable[[], Result]) -> Result: ...
 
-    def call(self, work: Coroutine[Any, Any, Result]) -> Result: ...
+    def call[Result](self, work: Coroutine[Any, Any, Result]) -> Result: ...
 
     def on_reset(self, undo: Callable[[], object]) -> None: ...

@@ -15,11 +15,9 @@ import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError
 from importlib import import_module
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftlog.base.system import clocks
-
-Result = TypeVar("Result")
 
 POLL_S: Final = 0.001
 
@@ -81,7 +79,7 @@ def new_thread(target: Callable[[], object], name: str) -> threading.Thread | Re
     return kind(target=target, name=name, daemon=True)
 
 
-def in_thread(function: Callable[[], Result]) -> asyncio.Future[Result]:
+def in_thread[Result](function: Callable[[], Result]) -> asyncio.Future[Result]:
     """Call `function` in a new daemon thread, and return a future for its result.
 
     Unlike with an executor, calls do not wait for each other, and none keeps the interpreter alive.
@@ -111,7 +109,7 @@ def in_thread(function: Callable[[], Result]) -> asyncio.Future[Result]:
     return future
 
 
-def call(
+def call[Result](
     loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result], timeout: float
 ) -> Result:
     """Run a coroutine on a loop in another thread, and return its result.

@@ -8,12 +8,10 @@ import enum
 import random
 from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.base.environment import Buffer, StoredObject
 from raftlog.base.errors import ObjectMissing, StoreError
-
-_Result = TypeVar("_Result")
 
 
 class StoreFault(enum.Enum):
@@ -102,12 +100,12 @@ class StoreClient:
     def die(self) -> None:
         self._is_dead = True
 
-    async def _request(
+    async def _request[Result](
         self,
         method: str,
         key: str,
-        action: Callable[[dict[str, bytes], StoreFault | None], _Result],
-    ) -> _Result:
+        action: Callable[[dict[str, bytes], StoreFault | None], Result],
+    ) -> Result:
         store = self._store
         fault = await store.receive(method, key)
         if self._is_dead:

@@ -69,6 +69,15 @@ class _Server(asyncio.AbstractServer):
         if not self._closed.done():
             self._closed.set_result(None)
 
+    def close_clients(self) -> None:
+        self._loop.refuse(
+            "the program closes all connections of a server at once; "
+            "only closing each of them can be simulated"
+        )
+
+    def abort_clients(self) -> None:
+        self.close_clients()
+
     async def wait_closed(self) -> None:
         await self._closed
 

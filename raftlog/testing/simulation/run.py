@@ -142,5 +142,5 @@ def comparable(value: Any) -> str:
     text = encoded(value).decode(errors="replace")
     try:
         return exact_json.canonical(text).decode()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text

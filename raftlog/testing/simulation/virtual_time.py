@@ -12,11 +12,9 @@ import heapq
 import selectors
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from raftlog.base.environment import Clock
-
-Result = TypeVar("Result")
 
 SIMULATION_EPOCH_MS: Final = 1_700_000_000_000  # The wall clock at the start of a simulation.
 CANCEL_ROUNDS_MAX: Final = 100  # At the end of a run. A cancelled task may start another one.
@@ -169,7 +167,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         for owner in list(self._paused):
             self.resume(owner)
 
-    def run_in_executor(  # type: ignore[override]
+    def run_in_executor[Result](  # type: ignore[override]
         self, executor: Any, func: Callable[..., Result], *args: Any
     ) -> asyncio.Future[Result]:
         """Run `func` in a later turn of the loop, not in a thread."""
@@ -211,7 +209,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
                 self.turn_count += 1
                 try:
                     handle._context.run(handle._callback, *handle._args)
-                except (SystemExit, KeyboardInterrupt):
+                except SystemExit, KeyboardInterrupt:
                     raise
                 except BaseException as error:
                     self.call_exception_handler(
@@ -244,7 +242,7 @@ class VirtualClock(Clock):
         return int(self._loop.time() * 1000 * (1 + self.drift))
 
 
-def run(main: Coroutine[Any, Any, Result]) -> Result:
+def run[Result](main: Coroutine[Any, Any, Result]) -> Result:
     """Run `main` on a new virtual loop and return its result. Raises Deadlock."""
     loop = VirtualTimeLoop()
     try:

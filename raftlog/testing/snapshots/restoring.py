@@ -242,6 +242,6 @@ async def _commit(nodes: Sequence[Node], group_id: str, offsets: Sequence[TopicO
                     group_id, lambda shard, context: shard.commit(group_id, request, context)
                 )
                 return
-            except (NotCoordinator, CoordinatorLoadInProgress, CoordinatorNotAvailable):
+            except NotCoordinator, CoordinatorLoadInProgress, CoordinatorNotAvailable:
                 continue
         await asyncio.sleep(RETRY_PAUSE_MS / 1000)

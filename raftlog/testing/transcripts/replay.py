@@ -18,7 +18,7 @@ import asyncio
 import sys
 import uuid
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.background import cancel_and_wait
 from raftlog.base.errors import ErrorCode, UnsupportedVersion
@@ -44,7 +44,7 @@ FETCH_BYTES_MAX: Final = 1024 * 1024
 FETCH_WAIT_MS: Final = 500
 TOPIC_IDS_FROM: Final = 13  # The first version of Fetch without topic names.
 
-Records: TypeAlias = "dict[int, tuple[Any, ...]]"  # Key, value and headers by offset.
+type Records = dict[int, tuple[Any, ...]]  # Key, value and headers by offset.
 
 _NOT_SENT: Final = frozenset(
     {

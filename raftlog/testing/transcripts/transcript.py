@@ -170,7 +170,7 @@ class Transcript:
                     [_from_json(json.loads(line)) for line in lines if line.strip()],
                     forgotten=header["forgotten"],
                 )
-        except (ValueError, KeyError, TypeError, AttributeError):
+        except ValueError, KeyError, TypeError, AttributeError:
             raise RaftlogError(f"{path} is not a transcript of this version of raftlog") from None
 
 

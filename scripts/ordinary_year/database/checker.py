@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from decimal import Decimal
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import psycopg
 from deltalake import DeltaTable
@@ -25,7 +25,7 @@ class Table(NamedTuple):
     types: Mapping[str, str] = {}  # Only PostgreSQL has the same names for them.
 
 
-Reader: TypeAlias = Callable[[str], Table | None]  # It returns None if there is no such table.
+type Reader = Callable[[str], Table | None]  # It returns None if there is no such table.
 
 
 def table_names(source_url: str) -> list[str]:

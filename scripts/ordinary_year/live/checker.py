@@ -12,14 +12,14 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import duckdb
 import pyarrow as pa
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Message, TopicPartition
 from deltalake import DeltaTable
 
-Rows: TypeAlias = Counter[tuple[Any, ...]]
+type Rows = Counter[tuple[Any, ...]]
 
 WINDOW_START: Final = "window_start"
 WINDOW_MS: Final = 60_000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from clusters.local_cluster import Node
 
@@ -20,7 +20,7 @@ from ..live.partner import Partner
 from ..live.world import JOB_NAMES, LAKE, PAGES, PARTITIONS, ROLE, SLOW, Figure, LiveWorld
 from ..maintenance import UNLOADED, causes_of_stop
 
-LiveEvent: TypeAlias = Callable[[LiveWorld], None]
+type LiveEvent = Callable[[LiveWorld], None]
 
 BAD_VALUES: Final = (b'{"id": -1, "page": "/page/0", "ms": "slow"}', b"<html>Bad Gateway</html>")
 PAGES_STOPPED: Final = Cause("jobs", f"job {PAGES} has stopped")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from clusters.local_cluster import HOST
 from confluent_kafka import Consumer
@@ -22,7 +22,7 @@ from ..sites.moving_shop import PATTERNS, MovingShop
 from ..sites.office import PARTITIONS, Office
 from ..sites.world import JOB, SitesWorld
 
-SitesEvent: TypeAlias = Callable[[SitesWorld], None]
+type SitesEvent = Callable[[SitesWorld], None]
 
 OLD_RELEASE: Final = "2.8"
 FAILOVER_COUNT: Final = 20

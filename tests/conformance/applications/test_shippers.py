@@ -11,7 +11,7 @@ import shutil
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import pytest
 from clusters.local_cluster import HOST, LocalCluster, running_cluster, wait_until
@@ -25,7 +25,7 @@ from tests.pipelines.jobs.http.senders.servers import HttpServer
 pytestmark = pytest.mark.failover
 
 # Returns the numbers of the events in a record's value.
-Decoder: TypeAlias = Callable[[bytes], Iterable[int]]
+type Decoder = Callable[[bytes], Iterable[int]]
 
 EVENTS: Final = 1000  # In each round.
 TOKEN: Final = secrets.token_hex()

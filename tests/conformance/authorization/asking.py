@@ -9,7 +9,7 @@ import asyncio
 import uuid
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from authorization.cases import CASES, Case, Names, commit, join_streams, resource_of
 from raftlog.base.errors import ErrorCode
@@ -37,7 +37,7 @@ _NOT_READY: Final = (
 )
 
 # Opens a connection as a user, to the broker or to the controller.
-Connect: TypeAlias = Callable[[str, bool], Awaitable[PeerConnection]]
+type Connect = Callable[[str, bool], Awaitable[PeerConnection]]
 
 # The users of a case: without a permission; with all others for the same resources; with all needed
 # ones but the last; with exactly the needed ones. The last may change something, so it comes last.

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 import aiokafka
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
@@ -20,11 +20,8 @@ from .members import AiokafkaMember
 from .outcome import WAIT_S
 from .transactors import AiokafkaTransactor, Transacting, record_of
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def running(operation: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
+def running[**P, T](operation: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, T]:
     """Run the coroutine to its end. Errors of the library become Refused."""
 
     @functools.wraps(operation)
@@ -168,7 +165,7 @@ class Aiokafka(Transacting):
     # Administering.
 
     @running
-    async def _admin_run(
+    async def _admin_run[T](
         self, operation: Callable[..., Coroutine[Any, Any, T]], *arguments: Any
     ) -> T:
         admin = AIOKafkaAdminClient(bootstrap_servers=self.bootstrap_servers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 import confluent_kafka
 from confluent_kafka import (
@@ -36,11 +36,9 @@ from .transactors import ConfluentTransactor, Transacting
 # The first request may go to a dead controller. (`request_timeout` raises SystemError in this
 # version.)
 ELECTION_TIMEOUT_MS: Final = 5000
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
-def refusing(operation: Callable[P, T]) -> Callable[P, T]:
+def refusing[**P, T](operation: Callable[P, T]) -> Callable[P, T]:
     """Turn errors of the library into Refused."""
 
     @functools.wraps(operation)

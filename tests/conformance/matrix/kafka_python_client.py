@@ -6,7 +6,7 @@ import contextlib
 import functools
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 import kafka
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
@@ -20,11 +20,8 @@ from .members import KafkaPythonMember
 from .outcome import WAIT_S, Failure, NotOffered
 from .transactors import KafkaPythonTransactor, Transacting, record_of
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def refusing(operation: Callable[P, T]) -> Callable[P, T]:
+def refusing[**P, T](operation: Callable[P, T]) -> Callable[P, T]:
     """Turn errors of the library into Refused."""
 
     @functools.wraps(operation)

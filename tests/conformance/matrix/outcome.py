@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from tests.waiting import WAIT_S, Found, GaveUp, eventually
+from tests.waiting import WAIT_S, GaveUp, eventually
 
 WORKS: Final = "works"
 FAILS: Final = "FAILS"
@@ -70,7 +70,7 @@ def expect_error(error: str | None, pattern: str) -> None:
         raise Failure(f"refused with {error!r:.150}, expected was {pattern}")
 
 
-def wait_for(condition: Callable[[], Found], what: str, timeout_s: float = WAIT_S) -> Found:
+def wait_for[Found](condition: Callable[[], Found], what: str, timeout_s: float = WAIT_S) -> Found:
     """Wait as `eventually` does, but raise Failure, which goes into the table."""
     try:
         return eventually(condition, what, timeout_s=timeout_s)

@@ -101,6 +101,8 @@ def test_an_alert_for_a_node_that_is_down(cluster: Cluster, prometheus: str) -> 
 
     wait_for(lambda: ask(prometheus, "up == 1"), "metrics")
     # The disk of the test machine may be nearly full, and a scrape may time out under load.
-    eventually(lambda: all(state == "inactive" or "Disk" in name for name, state in alerts().items()))
+    eventually(
+        lambda: all(state == "inactive" or "Disk" in name for name, state in alerts().items())
+    )
     cluster.kill(1)
     wait_for(lambda: alerts()["NodeDown"] == "pending", "an alert")

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import pytest
 from clusters.postgres_server import VERSIONS, installations
@@ -22,7 +22,7 @@ from .rule import Rule
 
 pytestmark = pytest.mark.failover
 
-Event: TypeAlias = Callable[[Pipeline], Iterator[None]]
+type Event = Callable[[Pipeline], Iterator[None]]
 
 STOPS: Final = (
     events.killed_query,

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 import pytest
 from clusters.postgres_server import VERSIONS, PostgresServer, installations
@@ -22,8 +22,8 @@ from tests.waiting import WAIT_S
 from . import events
 from .pipeline import Pipeline
 
-Event: TypeAlias = Callable[[Pipeline], None]
-Opener: TypeAlias = Callable[..., Pipeline]
+type Event = Callable[[Pipeline], None]
+type Opener = Callable[..., Pipeline]
 
 KINDS: Final = ("filter", "delta_append", "mirror_same", "capture")
 APPLICATIONS: Final = ("group", "queue", "later", "ordered")  # These readers are not jobs.

@@ -563,7 +563,7 @@ def test_no_acknowledged_addition_is_lost_or_counted_twice(seed: int):
             try:
                 await adding
                 tally.acknowledged[key] += 1
-            except (ApiError, asyncio.CancelledError):
+            except ApiError, asyncio.CancelledError:
                 pass
             await asyncio.sleep(rng.random() / 10)
 

@@ -76,7 +76,7 @@ async def misbehaving(answer: Callable[[asyncio.StreamWriter, bytes], None]) -> 
             while True:
                 size = struct.unpack(">i", await reader.readexactly(4))[0]
                 answer(writer, await reader.readexactly(size))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             writer.close()
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)

@@ -49,7 +49,7 @@ def scrape(requests: list[bytes], context: ssl.SSLContext | None = None, **more:
             reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
             writer.write(request)
             return (await reader.read()).decode().partition("\r\n")[0]
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return ""
 
     async def main() -> list[str]:

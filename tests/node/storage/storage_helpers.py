@@ -6,7 +6,7 @@ import asyncio
 import dataclasses
 import uuid
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from raftlog.base.config.kafka_defaults import KAFKA_BEHAVIOUR
 from raftlog.base.config.loading import load
@@ -23,7 +23,6 @@ from raftlog.node.storage.log.recovery_bounds import RecoveryBounds
 T0 = 1_700_000_000_000
 NAME = TopicPartition("flights", 3)
 TOPIC_ID = uuid.UUID(int=0xF11647)
-Result = TypeVar("Result")
 
 
 class ManualClock(Clock):
@@ -59,7 +58,7 @@ def config_of(**changes: Any) -> TopicConfig:
     return dataclasses.replace(TopicConfig.resolve(settings_for("/unused"), {}), **changes)
 
 
-def run(work: Coroutine[Any, Any, Result]) -> Result:
+def run[Result](work: Coroutine[Any, Any, Result]) -> Result:
     return asyncio.run(work)
 
 

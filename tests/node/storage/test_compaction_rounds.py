@@ -327,7 +327,7 @@ def test_a_crash_at_any_operation_loses_nothing(seed: int) -> None:
         completed = True
         try:
             clean(log, files)
-        except (StorageError, Exception):
+        except StorageError, Exception:
             completed = False
         files.on_operation = None
         if rng.random() < 0.5:

@@ -28,7 +28,7 @@ from storage_helpers import (
 
 from raftlog.base.environment import Environment, Network
 from raftlog.base.errors import KafkaStorageError, StorageError
-from raftlog.base.ids import TopicId, TopicPartition, format_uuid
+from raftlog.base.ids import TopicPartition, format_uuid
 from raftlog.base.protocol.batches import iterate_batches
 from raftlog.node.storage.directories import directory
 from raftlog.node.storage.disk import file_systems
@@ -97,7 +97,7 @@ def test_a_recreated_topic_does_not_inherit_checkpoints(tmp_path: Path) -> None:
         recovery_points = tmp_path / checkpoints.RECOVERY_POINTS
         await until(lambda: recovery_points.exists() and b" 30" in recovery_points.read_bytes())
         manager.delete(NAME)
-        manager.create(NAME, TopicId(int=9), CONFIG)
+        manager.create(NAME, uuid.UUID(int=9), CONFIG)
         manager.abandon()
 
     async def second() -> None:
@@ -141,7 +141,7 @@ def test_a_checkpoint_that_waits_for_its_turn_leaves_out_a_recreated_topic(
                 writing = asyncio.ensure_future(write())
                 await asyncio.sleep(0)
                 manager.delete(NAME)
-                manager.create(NAME, TopicId(int=9), CONFIG)
+                manager.create(NAME, uuid.UUID(int=9), CONFIG)
                 logs._files.replace_later = watched
             await writing
             assert not any(written)

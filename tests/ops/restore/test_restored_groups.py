@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from uuid import UUID
 
-from raftlog.base.ids import TopicId
 from raftlog.base.protocol.batches import Record, decode_records, encode_batch
 from raftlog.base.protocol.control_records import encode_end_marker
 from raftlog.node.core.archive.segments import ArchiveName
@@ -91,7 +90,7 @@ def test_groups_keep_their_types_and_offsets_and_lose_their_members() -> None:
 def test_an_offset_of_another_topic_id_is_not_restored() -> None:
     commits = (
         batch(OffsetKey("g", "orders", number), OffsetValue(10, 3, "", 5, topic_id=topic_id))
-        for number, topic_id in enumerate((ORDERS, TopicId(int=ORDERS.int + 1)))
+        for number, topic_id in enumerate((ORDERS, UUID(int=ORDERS.int + 1)))
     )
     groups = restore_groups([GroupLog(log(*commits))], [], ENDS, now_ms=NOW_MS)
     assert [each.offset for each in loaded(groups).offsets.of_group("g").values()] == [10, 0]

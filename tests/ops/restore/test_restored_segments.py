@@ -78,7 +78,7 @@ def put(
         max(epoch for epoch, first in entries if first <= offset) for offset in range(start, end)
     ]
     batches = batches or [bytes(encode_batch([Record(0, 0, None, b"value")]))] * (end - start)
-    content = b"".join(map(numbered, batches, range(start, end), epochs))
+    content = b"".join(map(numbered, batches, range(start, end), epochs, strict=False))
     segment = RemoteSegment(
         os.urandom(16),
         start,

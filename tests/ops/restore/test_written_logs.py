@@ -87,7 +87,7 @@ def test_any_failed_operation_is_reported_or_costs_nothing(kind: str) -> None:
         files = MemoryFiles(failure)
         try:
             virtual_time.run(restore(files))
-        except (StorageError, KafkaStorageError):
+        except StorageError, KafkaStorageError:
             assert failure.path is not None
             reported_count += 1
             files.lock("/data/.lock")  # The failed restore has released the directory.

@@ -202,7 +202,7 @@ def is_same_object(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
         return is_complete and all(
             is_same(cell[name], shown.get(name), dialect) for name in cell.type.names
         )
-    except (TypeError, ValueError, ArithmeticError, AttributeError):
+    except TypeError, ValueError, ArithmeticError, AttributeError:
         # It is the wrapper of a union.
         return False
 
@@ -243,7 +243,7 @@ def check(rng: Random, valid: list[bytes], dialect: str, texts: Sequence[str]) -
     for row, data in enumerate(values):
         try:
             shown = None if data is None else shown_of(registry, data)
-        except (Unconvertible, ValueError):
+        except Unconvertible, ValueError:
             assert row in problems, (texts, data)
             assert not any(cell.is_valid for cell in rows[row].values()), (texts, data)
             continue

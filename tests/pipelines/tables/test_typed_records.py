@@ -100,7 +100,7 @@ def result_of(query: str) -> pa.Table:
         connection.execute("set TimeZone = 'UTC'")
         relation = connection.sql(query)
         rows = pa.table(relation.arrow())
-        kinds = map(with_json, rows.schema.types, relation.types)
+        kinds = map(with_json, rows.schema.types, relation.types, strict=True)
         return rows.cast(pa.schema(zip(rows.schema.names, kinds, strict=True)))
 
 

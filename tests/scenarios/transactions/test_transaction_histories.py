@@ -99,7 +99,7 @@ class History:
         )
         try:
             self.step(client, is_lost=is_lost)
-        except (ConcurrentTransactions, NotEnoughReplicas):
+        except ConcurrentTransactions, NotEnoughReplicas:
             return
         except ApiError as error:
             expected = (ProducerFenced, InvalidTxnState)

@@ -11,7 +11,7 @@ import asyncio
 import operator
 import traceback
 import uuid
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.errors import ApiError
 from raftlog.base.ids import TopicPartition
@@ -39,7 +39,7 @@ MIN_ISR: Final = {
 
 # The log, its topic id, the high watermark (None if the broker does not host it), and the log's
 # start, end and cleaned offsets.
-_Replica: TypeAlias = tuple[Log, uuid.UUID, int | None, int, int, int]
+type _Replica = tuple[Log, uuid.UUID, int | None, int, int, int]
 
 
 def _replicas_of(node: Node) -> dict[TopicPartition, _Replica]:
@@ -289,7 +289,7 @@ class Watch:
                     changed.add(name)
                     self._check_marks(node_id, node, name, replica)
         is_same = len(processes) == len(self._processes) and all(
-            map(operator.is_, processes, self._processes)
+            map(operator.is_, processes, self._processes, strict=True)
         )
         self._processes = processes
         if changed or not is_same:

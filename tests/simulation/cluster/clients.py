@@ -562,7 +562,7 @@ class Consumer(Client):
             self.forget_leader(self.topic, self.partition)
             self.recorder.end(operation, "info")
             return []
-        except (Gone, PeerUnreachable):
+        except Gone, PeerUnreachable:
             # Sometimes retry the same node: it may lead again in a later epoch.
             if self.rng.random() < 0.5:
                 self.forget_leader(self.topic, self.partition)
@@ -643,7 +643,7 @@ class Consumer(Client):
                         LATEST, await self.leader_port(self.topic, self.partition)
                     )
                 everything += (await self.fetch())[1]
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self.forget_leader(self.topic, self.partition)
                 await self.pause()
         self.recorder.end(operation, "ok", records=everything)

@@ -76,7 +76,7 @@ class ConsumerMember(Client):
         while loop.time() < until_s:
             try:
                 await self._take_part(await coordinator_of(self, self.group), until_s)
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self.coordinators.pop(self.group, None)
                 await self.pause()
 

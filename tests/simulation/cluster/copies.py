@@ -357,6 +357,6 @@ class Inspector(Client):
                 return await consumer.offset_at(
                     LATEST, await consumer.leader_port(topic, partition)
                 )
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 consumer.forget_leader(topic, partition)
                 await self.pause()

@@ -286,7 +286,7 @@ class Deleter(Client):
             answer = await self.ask(
                 port, ApiKey.DELETE_RECORDS, {"topics": topics, "timeout": TIMEOUT_MS}
             )
-        except (Gone, PeerUnreachable):
+        except Gone, PeerUnreachable:
             self.forget_leader(TOPIC, 0)
             self.recorder.end(operation, "info")
             return False
@@ -325,7 +325,7 @@ class TrimmedReader(Consumer):
         if self._is_out:
             try:
                 self._seek(await self._first_offset())
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self.forget_leader(TOPIC, 0)
         elif self.rng.random() < 0.1:
             self._seek(max(0, self._starts.highest() - self.rng.randint(1, BACK_MAX)))
@@ -364,6 +364,6 @@ class TrimmedReader(Consumer):
         while True:
             try:
                 return await self._first_offset()
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self.forget_leader(TOPIC, 0)
                 await self.pause()

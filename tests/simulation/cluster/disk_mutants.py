@@ -19,7 +19,7 @@ def acknowledged_after_the_disk_failed() -> Any:
     def wrong(right: Any, self: Partition, records: Any, *more: Any, **how: Any) -> Any:
         try:
             return right(self, records, *more, **how)
-        except (StorageError, KafkaStorageError):
+        except StorageError, KafkaStorageError:
             offset = self.log.log_end_offset
             return Appended(
                 offset - 1, offset - 1, -1, 0, self.log.local_start_offset, duplicate=True

@@ -162,7 +162,7 @@ async def fetch_offsets(
         answer = await client.ask(
             port, ApiKey.OFFSET_FETCH, {"groups": [wanted], "require_stable": True}
         )
-    except (Gone, PeerUnreachable):
+    except Gone, PeerUnreachable:
         client.coordinators.pop(group, None)
         return None
     found = answer.groups[0]
@@ -234,7 +234,7 @@ class Member(Client):
             try:
                 port = await coordinator_of(self, self.group)
                 await self._consume(port, await self._join(port), until_s)
-            except (Gone, PeerUnreachable, Rejoin):
+            except Gone, PeerUnreachable, Rejoin:
                 self.coordinators.pop(self.group, None)
                 await self.pause()
             if self.rng.random() < 0.1:

@@ -177,7 +177,7 @@ class Visitor(Client):
     def trying(self) -> Iterator[None]:
         try:
             yield
-        except (Gone, PeerUnreachable):
+        except Gone, PeerUnreachable:
             self.forget_leader(TOPIC, 0)
 
     async def mirror(self, ledger: Ledger, *, until_s: float) -> None:

@@ -50,7 +50,7 @@ class OffsetEraser(Client):
             index = len(self._groups) - 1
             try:
                 await self._turn(index)
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self.coordinators.pop(self._name(index), None)
 
     async def _turn(self, index: int) -> None:

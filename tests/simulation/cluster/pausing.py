@@ -133,7 +133,7 @@ class PausingProducer(Producer):
                 return None
             self._newest_epoch = self.leader_epoch(TOPIC, self.partition)
             return await self.connection(port)
-        except (Gone, PeerUnreachable):
+        except Gone, PeerUnreachable:
             return None
 
     def _one_record(self, value: int, sequence: int) -> bytes:
@@ -197,7 +197,7 @@ class PausingProducer(Producer):
                     ApiKey.DELETE_RECORDS,
                     {"topics": topics, "timeout": REQUEST_MS_MAX},
                 )
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self.forget_leader(TOPIC, self.partition)
         for log in self._replica_logs():
             list(log.producers.expire(MUCH_LATER_MS, expiration_ms=0))
@@ -227,6 +227,6 @@ class RareReader(Consumer):
         while True:
             try:
                 return await self.offset_at(EARLIEST, await self.leader_port(TOPIC, self.partition))
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self.forget_leader(TOPIC, self.partition)
                 await self.pause()

@@ -103,7 +103,7 @@ class Owner(Client):
                 else:
                     await self._revoke(right)
                 await write(self, await self.leader_port(TOPIC, 0))
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self.forget_leader(TOPIC, 0)
 
     async def finish(self) -> None:

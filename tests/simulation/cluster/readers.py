@@ -49,7 +49,7 @@ class RackAwareConsumer(Consumer):
         port = self.port_of(self._preferred) or leader_port
         try:
             found = await self.fetch_from(port, rack=self._rack)
-        except (Gone, PeerUnreachable):
+        except Gone, PeerUnreachable:
             self._preferred = NO_REPLICA
             raise
         if found.preferred_read_replica != NO_REPLICA:

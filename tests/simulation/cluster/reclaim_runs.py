@@ -33,7 +33,7 @@ class Holder(Client):
             try:
                 await self._keep()
                 await self._take()
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self._epoch = 0
                 self.forget_leader(TOPIC, 0)
             await asyncio.sleep(pause_s)

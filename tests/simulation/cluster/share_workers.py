@@ -200,7 +200,7 @@ class Worker(Client):
             await self._fetch(session, batches)
             if self._held and self.rng.random() < 0.8:
                 await self._acknowledge(session, self._decide())
-        except (Gone, PeerUnreachable):
+        except Gone, PeerUnreachable:
             self._leave()
             self.forget_leader(TOPIC, self._partition)
 
@@ -417,7 +417,7 @@ class Sharing:
                     )
                     await broker.share_states.initialize(key, state_epoch=1, start_offset=0)
                     done = True
-                except (ApiError, StopIteration):
+                except ApiError, StopIteration:
                     await admin.pause()
 
     async def run(self, *, until_s: float) -> None:

@@ -49,7 +49,7 @@ class StrictReader(Consumer):
         """Fetch once. Return whether the end is reached."""
         try:
             found = await self.fetch_from(await self.leader_port(self.topic, self.partition))
-        except (Gone, PeerUnreachable):
+        except Gone, PeerUnreachable:
             self.forget_leader(self.topic, self.partition)
             await self.pause()
             return False

@@ -238,7 +238,7 @@ class TableReader(Client):
                     await self._require_sure_leader()
                     is_leader_sure = True
                 end_offset, found, position = await self._fetch(position)
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 failures += 1
                 is_leader_sure = False
                 self.forget_leader(TOPIC, 0)

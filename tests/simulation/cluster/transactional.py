@@ -170,7 +170,7 @@ class TransactionalProducer(Client):
     async def _abort(self) -> None:
         try:
             await self._end(commits=False)
-        except (Aborted, Fenced):
+        except Aborted, Fenced:
             self._producer = None
 
     async def _end(self, *, commits: bool) -> None:
@@ -200,7 +200,7 @@ class TransactionalProducer(Client):
                     ApiKey.INIT_PRODUCER_ID, fields, lambda answer: answer.error_code
                 )
             )
-        except (Aborted, Fenced):
+        except Aborted, Fenced:
             self._producer = None
             return False
         return True
@@ -411,7 +411,7 @@ class TransactionalProducer(Client):
                     code, answer = await ask()
             except Gone:
                 code = ErrorCode.coordinator_not_available
-            except (PeerUnreachable, TimeoutError):
+            except PeerUnreachable, TimeoutError:
                 code = ErrorCode.network_exception
                 self._unsure += 1
             else:

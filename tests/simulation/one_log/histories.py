@@ -8,14 +8,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.testing.simulation.virtual_time import SIMULATION_EPOCH_MS
 from tests.simulation.cluster.damage import stored
 from tests.simulation.one_log.ledger import batches_in, empty_batch, filled_batch
 from tests.simulation.one_log.replica import NAME, OWN_ID, Replica
 
-Steps: TypeAlias = Callable[[Replica], Awaitable[None]]
+type Steps = Callable[[Replica], Awaitable[None]]
 
 RECORD_EVERY_MS: Final = 600_000  # No record expires while a case runs.
 FIRST_MS: Final = SIMULATION_EPOCH_MS - 200 * RECORD_EVERY_MS

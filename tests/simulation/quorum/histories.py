@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import combinations
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from checker import InvariantViolated
 from faults import LARGE_BYTES, Conditions, draw_conditions, slow_link
@@ -29,8 +29,6 @@ DELETION_S_MAX: Final = 15.0  # It takes up to two snapshots.
 DELETION_BYTES_MAX: Final = 1500
 SLOW_SINCE_S: Final = 2.0  # When voter 1 is back behind its slow link.
 SLOW_UNTIL_S: Final = 6.0
-
-Run = TypeVar("Run", bound="History")
 
 
 class History(World):
@@ -209,7 +207,7 @@ class History(World):
         self.turn_soon(node)
 
 
-def named(run: Callable[..., Run]) -> Callable[..., Run]:
+def named[Run: "History"](run: Callable[..., Run]) -> Callable[..., Run]:
     """Let a run say its seed if it fails. Each exception of the tested code is a failure."""
 
     def run_seed(seed: int, **given: Any) -> Run:

@@ -94,7 +94,7 @@ class Network:
             accepting.handshake.check_hello(hello)
             _, welcome = accepting.handshake.admit(hello, is_connected=False)
             dialling.handshake.check_welcome(accepting.node_id, welcome)
-        except (PeerUnreachable, VoterRefused, DiskError):
+        except PeerUnreachable, VoterRefused, DiskError:
             return False
         except PowerLoss:
             self._world.crash(self._rng.choice((accepting, dialling)))

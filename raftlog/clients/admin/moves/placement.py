@@ -13,16 +13,16 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import nlargest, nsmallest
 from itertools import chain, islice
-from typing import Final, TypeAlias
+from typing import Final
 from zlib import crc32
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.client.errors import InvalidArgument
 
-Assignment: TypeAlias = Mapping[TopicPartition, tuple[int, ...]]
+type Assignment = Mapping[TopicPartition, tuple[int, ...]]
 # A partition, the broker that it leaves, and the one that it goes to.
-Step: TypeAlias = tuple[TopicPartition, int, int]
+type Step = tuple[TopicPartition, int, int]
 
 COMPARED_MAX: Final = 16  # Partitions that are compared before one is moved.
 BYTES_TOLERANCE: Final = 0.1  # A broker may have this share more than the average.

@@ -37,7 +37,7 @@ def plan_of_items(items: Sequence[Any], source: str) -> dict[TopicPartition, tup
             key = TopicPartition(str(item["topic"]), index(item["partition"]))
             replicas = tuple(index(node) for node in item["replicas"])
             directories = item.get("log_dirs") or []
-        except (KeyError, TypeError, ValueError, AttributeError):
+        except KeyError, TypeError, ValueError, AttributeError:
             raise ClientError(
                 f"{source}: {item} is not like "
                 '{"topic": "orders", "partition": 0, "replicas": [1, 2]}'

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from itertools import combinations
-from typing import TypeAlias
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
@@ -23,7 +22,7 @@ from .results import MoveStatus, PlanStatus
 from .survey import Survey, survey_partitions
 
 # The partitions for each log directory of each broker.
-Directories: TypeAlias = Mapping[int, Mapping[str, Sequence[TopicPartition]]]
+type Directories = Mapping[int, Mapping[str, Sequence[TopicPartition]]]
 
 
 def start(

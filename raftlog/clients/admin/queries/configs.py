@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.text.numbers import config_value
@@ -17,7 +17,6 @@ from raftlog.clients.client.wire import check, error_of
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
 
-Report = TypeVar("Report")
 
 TOPIC: Final = "topic"
 BROKER: Final = "broker"
@@ -362,7 +361,7 @@ def hidden_config(brokers: Brokers, node_id: int, name: str) -> str | None:
     return next((config.value or "" for config in configs if config.name == name), None)
 
 
-def broker_report(
+def broker_report[Report](
     brokers: Brokers, node_id: int, name: str, parse: Callable[[str], Report], *, about: str
 ) -> Report | None:
     """Return the report in a hidden config, or None if the broker has none. Raises ClientError."""
@@ -375,7 +374,7 @@ def broker_report(
         ) from None
 
 
-def broker_reports(
+def broker_reports[Report](
     brokers: Brokers, name: str, parse: Callable[[str], Report], *, about: str
 ) -> dict[int, Report | None]:
     """Return the `broker_report` of each live broker. Raises ClientError."""

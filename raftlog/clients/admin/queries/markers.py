@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import TopicPartition
@@ -16,7 +16,7 @@ from raftlog.clients.client.errors import ClientError
 
 from .fetch import FetchedPartition, FetchLimits, fetch_partitions
 
-Position: TypeAlias = tuple[TopicPartition, int]
+type Position = tuple[TopicPartition, int]
 
 # Each producer whose transaction has ended after the last record adds one marker of 78 bytes.
 MARKERS_MAX: Final = 100

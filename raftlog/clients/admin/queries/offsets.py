@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition
@@ -40,8 +40,6 @@ CONSUMER: Final = -1  # The replica id of a client that is not a broker.
 # When Kafka searches the archive for several partitions, it may report a timeout at once for a
 # search that has just succeeded. A real timeout takes most of the time for retries.
 LOOKUP_RETRIED_CODES: Final = RETRIABLE_CODES | {Code.REQUEST_TIMED_OUT}
-
-T = TypeVar("T")
 
 
 class OffsetAt(NamedTuple):
@@ -373,7 +371,7 @@ def choose_offsets(
     return chosen
 
 
-def require(offsets: Mapping[TopicPartition, T | ClientError]) -> dict[TopicPartition, T]:
+def require[T](offsets: Mapping[TopicPartition, T | ClientError]) -> dict[TopicPartition, T]:
     """Return the offsets. Raises ClientError if one of them is an error."""
     for key, offset in offsets.items():
         if isinstance(offset, ClientError):

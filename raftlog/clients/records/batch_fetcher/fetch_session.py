@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import groupby
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.ids import EPOCH_MAX, NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 from raftlog.base.protocol.batches import BatchHeader
@@ -44,7 +44,7 @@ class Position(NamedTuple):
         return self.offset if self.unconfirmed is None else offset_to_confirm(self.unconfirmed)
 
 
-Wanted: TypeAlias = Mapping[TopicPartition, tuple[Leader, Position]]
+type Wanted = Mapping[TopicPartition, tuple[Leader, Position]]
 
 
 class FetchSession:

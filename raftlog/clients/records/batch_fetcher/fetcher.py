@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import groupby
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, TopicId, TopicPartition
@@ -127,7 +127,7 @@ class Gap(NamedTuple):
         )
 
 
-Fetched: TypeAlias = Batches | SuspectedTruncation | End | Gap | Lost | Recreated | Unreadable
+type Fetched = Batches | SuspectedTruncation | End | Gap | Lost | Recreated | Unreadable
 
 
 class Fetcher:

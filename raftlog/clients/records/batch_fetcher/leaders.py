@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
@@ -37,7 +37,7 @@ PASSING_CODES: Final = (
     RETRIABLE_CODES | MISSING_CODES | {Code.REPLICA_NOT_AVAILABLE, Code.REQUEST_TIMED_OUT}
 )
 
-Subject: TypeAlias = tuple[Address, int] | str  # A broker and an API, or a topic.
+type Subject = tuple[Address, int] | str  # A broker and an API, or a topic.
 
 
 class Leader(NamedTuple):

@@ -376,7 +376,7 @@ def _may_have_earlier(packed: Packed, time_ms: int) -> bool:
             if content[at + 1] & 1:
                 return True
             at += size
-    except (IndexError, CorruptMessage):
+    except IndexError, CorruptMessage:
         return True  # `_records` reports the damage.
     return at != len(content)
 

@@ -7,7 +7,7 @@ fields, and raise the version only if this one would misunderstand them.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -46,9 +46,6 @@ class TableProgress(NamedTuple):
     heartbeat: Heartbeat | None
 
 
-T = TypeVar("T", Checkpoint, Heartbeat)
-
-
 def checkpoint_key(capture: str) -> bytes:
     return f"checkpoint/{capture}".encode()
 
@@ -57,7 +54,9 @@ def heartbeat_key(capture: str) -> bytes:
     return f"heartbeat/{capture}".encode()
 
 
-def decode_progress(capture: str, value: bytes | None, kind: type[T]) -> T | None:
+def decode_progress[T: (Checkpoint, Heartbeat)](
+    capture: str, value: bytes | None, kind: type[T]
+) -> T | None:
     """Return None for a missing record. Raises ClientError."""
     if not value:
         return None
@@ -67,5 +66,5 @@ def decode_progress(capture: str, value: bytes | None, kind: type[T]) -> T | Non
         if version != VERSION:
             raise ClientError(f"{subject} has version {version}, and needs a newer raftlog")
         return msgspec.json.decode(value, type=kind)
-    except (msgspec.DecodeError, RecursionError, UnicodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeError:
         raise ClientError(f"{subject} can't be read; restart the capture to replace it") from None

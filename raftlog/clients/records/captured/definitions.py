@@ -9,7 +9,7 @@ add fields, and raise the version only if this one would misunderstand them.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import msgspec
 from msgspec import Struct
@@ -27,7 +27,7 @@ SNAPSHOT_HEADER: Final = "raftlog.snapshot"
 # dropped, renamed: no table has this name any more. The topic keeps its last rows.
 # stopped: the table exists, but the topic gets no changes. `difference` says why.
 # removed: the capture was removed.
-Status: TypeAlias = Literal["followed", "dropped", "renamed", "stopped", "removed"]
+type Status = Literal["followed", "dropped", "renamed", "stopped", "removed"]
 
 
 class ColumnDefinition(Struct, frozen=True):
@@ -209,7 +209,7 @@ def decode_definition(topic: TopicName, value: bytes) -> Definition:
                 f"the definition of {topic} has version {version}, and needs a newer raftlog"
             )
         definition = msgspec.json.decode(value, type=Definition)
-    except (msgspec.DecodeError, RecursionError, UnicodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeError:
         definition = None
     if definition is None or set(definition.key) - {each.name for each in definition.columns}:
         raise ClientError(

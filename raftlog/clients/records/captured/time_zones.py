@@ -18,7 +18,7 @@ def is_named(zone: str) -> bool:
     """True if a query can compute in this zone. PostgreSQL also takes rules such as `UTC+2`."""
     try:
         ZoneInfo(zone)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         return False
     return zone != OF_THE_MACHINE
 

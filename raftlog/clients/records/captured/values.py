@@ -10,12 +10,12 @@ import math
 import re
 from collections.abc import Callable, Mapping
 from functools import cache, partial
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple
 
 # No `type` statement, because `get_args` reads it.
 Format = Literal["json", "avro"]
-Convert: TypeAlias = Callable[[str], Any]
-Values: TypeAlias = list[str | None]  # The text of each column, or None for NULL.
+type Convert = Callable[[str], Any]
+type Values = list[str | None]  # The text of each column, or None for NULL.
 
 # Debezium's stand-in for a large value that an UPDATE has not changed, and has not sent.
 PLACEHOLDER: Final = "__debezium_unavailable_value"

@@ -58,7 +58,7 @@ def starts_with_length(data: bytes) -> bool:
     """
     try:
         number, start = varint_at(data, 0)
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return False
     return number > 0 and number == zigzag(len(data) - start)
 

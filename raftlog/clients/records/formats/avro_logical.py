@@ -267,7 +267,7 @@ class Duration:
             # The twelve stored bytes are accepted, too.
             if isinstance(value, str) and len(value) == 12 and not value.isprintable():
                 return value.encode("latin-1")
-        except (struct.error, UnicodeEncodeError):
+        except struct.error, UnicodeEncodeError:
             pass
         raise Mismatch(f"{quoted(value)} is not of type duration, such as P1M2DT3.004S")
 

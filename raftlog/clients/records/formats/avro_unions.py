@@ -9,7 +9,7 @@ test looks only one level deep, so that its cost does not multiply with the dept
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import Raw
 
@@ -31,10 +31,8 @@ FORMS: Final[dict[str, tuple[type, ...]]] = {
 # The order in which branches are tried. Other kinds have the rank 0, and logical types have 2.
 RANKS: Final = {"double": 1, "map": 1, "float": 2, "boolean": 2, "bytes": 3, "fixed": 3}
 
-T = TypeVar("T")
 
-
-class ByType(dict[AvroType, T]):
+class ByType[T](dict[AvroType, T]):
     """Computes something once for each type, when it is first needed."""
 
     def __init__(self, compute: Callable[[AvroType], T]) -> None:

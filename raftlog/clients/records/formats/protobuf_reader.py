@@ -236,7 +236,7 @@ def _special(special: str, fields: dict[str, Any], data: memoryview) -> Any:
     try:
         text = known.ToJsonString()
         again.FromJsonString(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return fields
     return text if again == known else fields
 

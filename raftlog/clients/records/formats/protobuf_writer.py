@@ -232,14 +232,14 @@ def _fields_of_text(message: Message, text: str, *, is_exact: bool) -> dict[str,
     known = text_type(message.special)()
     try:
         known.FromJsonString(str(text))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         if message.special != "Timestamp":
             raise is_not(text, message.name) from None
         try:  # As databases and spreadsheets write times.
             moment = parse_moment(time_text_of(text))
             known.FromDatetime(moment.astimezone(UTC))
             known.nanos = int(fraction_of(text)[:9].ljust(9, "0"))
-        except (ValueError, OverflowError, OSError):
+        except ValueError, OverflowError, OSError:
             raise Mismatch(
                 f"{quoted(text)} is not of type {message.name}, such as 2026-01-31T12:00:00Z"
             ) from None

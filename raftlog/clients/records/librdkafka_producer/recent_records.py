@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from raftlog.base.errors import CorruptMessage, MessageTooLarge
 from raftlog.base.ids import TopicPartition
@@ -28,8 +28,7 @@ DECOMPRESSED_BYTES_MAX: Final = 2**25
 # A silent broker delays a writer only this long for each request, if another broker answers.
 PROMPT_S: Final = 1.0
 
-T = TypeVar("T")
-Recent: TypeAlias = Mapping[int, list[Record]]  # By partition.
+type Recent = Mapping[int, list[Record]]  # By partition.
 
 
 def recent_records(session: Session, topic: str) -> Recent:
@@ -58,7 +57,7 @@ def recent_records(session: Session, topic: str) -> Recent:
     }
 
 
-def _answers(
+def _answers[T](
     ask: Callable[[float], Mapping[TopicPartition, T | ClientError]],
 ) -> dict[TopicPartition, T]:
     """Return the results of the partitions that answer promptly. If none does, wait for them."""

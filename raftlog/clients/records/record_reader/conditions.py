@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.text import exact_json
 from raftlog.clients.records.text.field_paths import MISSING, field_of
@@ -60,7 +60,7 @@ class FieldCondition(NamedTuple):
 
 
 # A record must meet all conditions of one of the inner lists.
-Alternatives: TypeAlias = list[list[FieldCondition]]
+type Alternatives = list[list[FieldCondition]]
 
 
 def parse_conditions(text: str) -> Alternatives:

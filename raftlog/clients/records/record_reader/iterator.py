@@ -63,7 +63,7 @@ class _Reading:
                 self.records.close()
 
 
-class RecordIterator(Generator[ConsumedRecord, None, None]):
+class RecordIterator(Generator[ConsumedRecord]):
     """The result of `consume`, for `for` and `async for`.
 
     A wait that is cancelled loses no record: the next wait gets it.

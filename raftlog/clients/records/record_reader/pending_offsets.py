@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TypeAlias
 
 from raftlog.base.ids import TopicPartition
 
 # An offset and a leader epoch for each partition.
-Positions: TypeAlias = dict[TopicPartition, tuple[int, int]]
+type Positions = dict[TopicPartition, tuple[int, int]]
 
 
 class PendingOffsets:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import monotonic_s
@@ -21,7 +21,7 @@ from raftlog.clients.admin.queries.offsets import (
 from raftlog.clients.client.brokers import Brokers
 
 # The first offset and the end of each partition.
-Bounds: TypeAlias = Mapping[TopicPartition, tuple[int, int]]
+type Bounds = Mapping[TopicPartition, tuple[int, int]]
 
 # A commit returns before its markers are written. A reader that starts just then waits this long
 # for the transaction to end, so that it gets those records.

@@ -21,7 +21,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from heapq import heappush, heappushpop
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
@@ -51,8 +51,8 @@ if TYPE_CHECKING:
     from raftlog.clients.records.batch_fetcher.unpacking import Batches
 
 # Equal to a TopicPartition, and faster to create for each record.
-Place: TypeAlias = tuple[str, int]
-Chunk: TypeAlias = list[Consumed]  # It is never empty.
+type Place = tuple[str, int]
+type Chunk = list[Consumed]  # It is never empty.
 
 # A record is two objects, and the garbage collector would scan each chunk that has more than 700.
 MESSAGES_PER_POLL_MAX: Final = 300

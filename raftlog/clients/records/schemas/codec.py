@@ -9,7 +9,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from threading import Lock
-from typing import Final, Literal, NamedTuple, Protocol, TypeAlias
+from typing import Final, Literal, NamedTuple, Protocol
 from uuid import UUID
 
 from raftlog.base.text.decimal_marks import DecimalMarks
@@ -27,9 +27,9 @@ class IdInSubject(NamedTuple):
         return str(self.number)
 
 
-SchemaId: TypeAlias = int | UUID | IdInSubject
-Part: TypeAlias = Literal["key", "value"]
-Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
+type SchemaId = int | UUID | IdInSubject
+type Part = Literal["key", "value"]
+type Headers = Sequence[tuple[str, bytes | None]]
 
 # The module in `formats` and its class, for each type of schema. They are imported when needed.
 FORMATS: Final = {

@@ -15,7 +15,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from raftlog.clients.client.errors import InvalidArgument
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from .codec import Schema
     from .registry import SchemaRegistry
 
-Place: TypeAlias = tuple[str, ...]  # The names that lead to a nested field.
+type Place = tuple[str, ...]  # The names that lead to a nested field.
 
 ITEM: Final = "[]"  # The step of a place that leads to the items of a list or a map.
 SUBJECT: Final = "subject:"

@@ -12,7 +12,7 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from confluent_kafka.schema_registry import Schema as Stored
@@ -52,8 +52,7 @@ FORBIDDEN: Final = 40301  # Its error for a request that no ACL allows.
 VERSIONS_COMPARED_MAX: Final = 50
 REFERENCES_MAX: Final = 1000  # For one schema, indirect references included.
 
-Answer = TypeVar("Answer")
-Encode: TypeAlias = Callable[[Record, int], Record]  # Errors name the record by that number.
+type Encode = Callable[[Record, int], Record]  # Errors name the record by that number.
 
 
 class Missing(ClientError):
@@ -434,7 +433,7 @@ class SchemaRegistry:
                 f"{reference.subject}, which it needs"
             ) from None
 
-    def _ask(self, request: Callable[[], Answer]) -> Answer:
+    def _ask[Answer](self, request: Callable[[], Answer]) -> Answer:
         """Return the registry's answer.
 
         Raises Missing, SubjectForbidden, Unreachable, ClientError.

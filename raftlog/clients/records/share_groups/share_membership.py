@@ -10,7 +10,7 @@ import threading
 import uuid
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicId
@@ -26,7 +26,7 @@ LEAVING: Final = -1
 # The heartbeats pause if the caller has not come back for this long, as with max.poll.interval.ms.
 IDLE_S_MAX: Final = 300.0
 
-SharePlace: TypeAlias = tuple[TopicId, int]
+type SharePlace = tuple[TopicId, int]
 
 
 class GroupGone(NotFound):

@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.grouping import grouped
@@ -26,9 +26,9 @@ from raftlog.clients.records.batch_fetcher.single_fetch import ANSWER_BYTES_MAX
 from .acquired import RELEASED, RENEWED, UNSTARTED, Acknowledgement
 from .share_membership import ShareMembership, SharePlace
 
-Acknowledgements: TypeAlias = Mapping[SharePlace, Sequence[Acknowledgement]]
+type Acknowledgements = Mapping[SharePlace, Sequence[Acknowledgement]]
 # The partitions by their leaders. Those without a known leader are under None.
-Plan: TypeAlias = Mapping[Address | None, frozenset[SharePlace]]
+type Plan = Mapping[Address | None, frozenset[SharePlace]]
 
 RENEWALS_PER_LOCK: Final = 3
 # The acquire mode in which a broker keeps to the limit exactly. Kafka has it from 4.2 on.

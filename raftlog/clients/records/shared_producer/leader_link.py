@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.codes import ApiKey
 from raftlog.base.protocol import lone_produce
@@ -29,7 +29,7 @@ TRUSTED_S: Final = 0.1  # After a longer rest, the broker may have closed the co
 COMPRESSIONS: Final = {each.name.lower(): each for each in Compression}
 _LONE_REQUEST: Final = lone_produce.LoneRequest(CLIENT_ID, timeout_ms=REPLICATION_MS_MAX)
 
-Answer: TypeAlias = tuple[int, int | None]  # The error code and the base offset of a batch.
+type Answer = tuple[int, int | None]  # The error code and the base offset of a batch.
 UNANSWERED: Final[Answer] = (NO_ANSWER, None)
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Hashable
 from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.client.deadlines import PAUSE_S, limited, until
@@ -19,8 +19,6 @@ from .waiting import Waiter, wake_all
 
 KEYS_MAX: Final = 10_000
 GRACE_S: Final = 0.1  # A request that ends at the deadline gets this long to report its reason.
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -66,7 +64,7 @@ class Lookups:
         lookup = self._latest.get(key)
         return lookup.answer if lookup is not None and lookup.started_s >= since_s else None
 
-    async def find(
+    async def find[T](
         self,
         key: Hashable,
         ask: Callable[[], T],

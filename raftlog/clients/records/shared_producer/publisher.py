@@ -21,7 +21,7 @@ import weakref
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 from uuid import UUID
 
 from raftlog.base.extras import needed_for
@@ -54,8 +54,6 @@ RECORDS_AT_ONCE: Final = 250  # A call checks or places this many before other t
 RECENT_S: Final = 1.0  # How long calls share the cause of a refusal, or an answer about a topic.
 PROMPT_S: Final = 0.05
 SLOW_S: Final = 0.5  # A waiting call checks this often whether the cluster still answers.
-
-T = TypeVar("T")
 
 
 class Publisher:
@@ -212,7 +210,7 @@ class Call:
         since_s = max(since_s, monotonic_s() - RECENT_S, TopicChanges.latest_s)
         return await self.look_up(name, partial(self.publisher.ask, name), since_s=since_s)
 
-    async def look_up(self, key: Hashable, ask: Callable[[], T], *, since_s: float) -> T:
+    async def look_up[T](self, key: Hashable, ask: Callable[[], T], *, since_s: float) -> T:
         """Return the result of a blocking function. Calls with the same key share it."""
         try:
             return await self.publisher.lookups.find(

@@ -16,7 +16,7 @@ import math
 import threading
 import time
 from collections.abc import Iterable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.backoff import Backoff
 from raftlog.base.system.clocks import monotonic_s
@@ -48,7 +48,7 @@ FORMER_LEADER_S_MAX: Final = 1.0
 STICKY_S_MIN: Final = 0.01
 STICKY_S_MAX: Final = 0.1
 
-Route: TypeAlias = tuple[Address, int]  # A leader and a lane.
+type Route = tuple[Address, int]  # A leader and a lane.
 
 
 class SharedProducer:

@@ -10,7 +10,6 @@ import math
 from collections import OrderedDict
 from collections.abc import Hashable
 from contextlib import suppress
-from typing import TypeAlias
 
 from .waiting import InLoop
 
@@ -23,7 +22,7 @@ class Line:
         self.progress_s = -math.inf  # When a part of a long call was last acknowledged.
 
 
-Lines: TypeAlias = dict[Hashable, Line]
+type Lines = dict[Hashable, Line]
 
 
 class Turn:

@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.system.descriptors import after_fork
@@ -25,7 +25,6 @@ BLOCKED_S_MAX: Final = 1.0
 ALARM_STEP_S: Final = 0.05  # A wait in an event loop may end this late.
 ALARM_THREAD_S: Final = 2.0  # An idle program keeps the thread no longer.
 
-T = TypeVar("T")
 
 _blocked_threads: Final[set[int]] = set()
 
@@ -92,7 +91,7 @@ class InLoop:
             await self.wait()
 
 
-Waiter: TypeAlias = Blocking | InLoop
+type Waiter = Blocking | InLoop
 
 
 class _Alarms:
@@ -158,7 +157,7 @@ def may_block() -> bool:
     return not is_exiting and threading.get_ident() not in _blocked_threads
 
 
-def run_blocking(steps: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](steps: Coroutine[Any, Any, T]) -> T:
     """Return the result of steps whose waiter is `Blocking`."""
     thread_id = threading.get_ident()
     try:

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial, wraps
 from itertools import chain, count
-from typing import Any, Final, ParamSpec, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.text import exact_json
 from raftlog.base.text.decimal_marks import SEMICOLON, DecimalMarks
@@ -34,8 +34,7 @@ from .field_paths import MISSING, field_in
 from .record_types import ANY_PARTITION, NOW, Chunk, Headers, Part, Record, Row, records_in
 from .rejects import RefusedLines, csv_line
 
-P = ParamSpec("P")
-Refuse: TypeAlias = Callable[[bytes, str], None]  # Takes a line that can't be sent, and the reason.
+type Refuse = Callable[[bytes, str], None]  # Takes a line that can't be sent, and the reason.
 RECORD_FIELDS: Final = frozenset(
     {"key", "key_base64", "key_error", "value", "value_base64", "value_error", "decoded"}
     | {"headers", "partition", "timestamp", "topic", "offset"}
@@ -52,7 +51,7 @@ JSON_NAME: Final = re.compile(
 CSV_NAME: Final = re.compile(r"(?i).+\.[ct]sv(\.(gz|zst|xz|bz2|lz4|zip))?")
 
 
-def _as_records(parts: Callable[P, Iterator[Part]]) -> Callable[P, Iterator[Record]]:
+def _as_records[**P](parts: Callable[P, Iterator[Part]]) -> Callable[P, Iterator[Record]]:
     """Let a generator of records and chunks return only records. See `records_in`."""
 
     @wraps(parts)
@@ -255,7 +254,7 @@ def _is_json(value: bytes) -> bool:
     try:
         if not is_plain_json(value):
             exact_json.loads(value.decode(errors="replace"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.text import exact_json
 from raftlog.base.text.decoding import encode_argument
@@ -13,7 +13,7 @@ from raftlog.clients.client.errors import InvalidArgument
 
 from .record_types import Consumed
 
-Format: TypeAlias = Callable[[Sequence[Consumed]], bytes]
+type Format = Callable[[Sequence[Consumed]], bytes]
 
 ESCAPES: Final = {"n": "\n", "t": "\t", "r": "\r", "0": "\0", "\\": "\\"}
 
@@ -128,7 +128,7 @@ def indented_json(value: bytes) -> bytes:
     """Return the value indented if it is JSON, and otherwise unchanged."""
     try:
         return exact_json.indented(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return value
 
 

@@ -51,7 +51,7 @@ def _text_of(record: Record, field: str, *, has_schema: bool) -> str:
         return record.row.cells[field]
     try:
         found = field_in(exact_json.loads(record.value or b""), field, has_branches=has_schema)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ValueError("the value is not JSON") from None
     if has_schema and isinstance(found, dict) and len(found) == 1:  # The branch of a union.
         (found,) = found.values()

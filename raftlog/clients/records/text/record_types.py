@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.text.decimal_marks import DecimalMarks
 from raftlog.base.text.grouped import grouped, groups_of
 
-Headers: TypeAlias = list[tuple[str, bytes | None]]
+type Headers = list[tuple[str, bytes | None]]
 
 ANY_PARTITION: Final = -1
 NOW: Final = 0  # With this timestamp, librdkafka uses the time of sending.
@@ -67,7 +67,7 @@ class Chunk(NamedTuple):
         return index, self.first._replace(key=self.keys[index], value=self.values[index])
 
 
-Part: TypeAlias = Record | Chunk
+type Part = Record | Chunk
 
 
 def records_in(parts: Iterable[Part]) -> Iterator[Record]:

@@ -212,7 +212,7 @@ class _Comparison:
                     parts += [{name: schema[name]} for name in groups]
             elif isinstance(schema.get("type"), list):
                 kinds = dict.fromkeys(schema["type"])
-                choices = [{**schema, "type": kind} for kind in kinds] or [False]
+                choices = [{**schema, "type": kind} for kind in kinds] if kinds else [False]
             self._splits[id(schema)] = parts, choices
         return self._splits[id(schema)]
 

@@ -9,7 +9,7 @@ import copy
 import re
 from collections.abc import Callable, Iterator, Mapping
 from posixpath import normpath
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urljoin
 
 from jsonschema_specifications import REGISTRY as META_SCHEMAS  # type: ignore[import-untyped]
@@ -22,7 +22,7 @@ from raftlog.clients.registry.formats.limits import (
     quoted,
 )
 
-Schema: TypeAlias = Mapping[str, Any] | bool
+type Schema = Mapping[str, Any] | bool
 
 DIALECT: Final = re.compile(r"https?://json-schema\.org/([^#]*?)/?(?:schema)?/?#?")
 DRAFTS: Final = {

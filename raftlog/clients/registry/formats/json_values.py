@@ -12,15 +12,15 @@ from collections import Counter
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.clients.registry.formats.json_documents import REFERRING, SINCE, Schema
 from raftlog.clients.registry.formats.json_patterns import Matcher
 from raftlog.clients.registry.formats.limits import Work, quoted
 
-Path: TypeAlias = tuple[str | int, ...]
+type Path = tuple[str | int, ...]
 # The properties or items that a keyword has evaluated. None unless `unevaluated…` needs them.
-Seen: TypeAlias = set[str | int] | None
+type Seen = set[str | int] | None
 
 KINDS: Final[Mapping[type, str]] = {
     type(None): "null",

@@ -13,15 +13,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftlog.clients.registry.formats.limits import Work
 
 PROBLEMS_MAX: Final = 10
 FAILURE_STEPS: Final = 2  # A failed need costs more, because its message is built and kept.
 PATH_MAX: Final = 500  # The longest path in a message, in characters.
-
-Question = TypeVar("Question", bound=Hashable)
 
 
 class Need(NamedTuple):
@@ -60,7 +58,7 @@ class _Attempt:
         self.first: _Answer | None = None
 
 
-class _Search(Generic[Question]):
+class _Search[Question: Hashable]:
     def __init__(self, needs_of: Callable[[Question], Iterable[Need]], work: Work) -> None:
         self._needs_of = needs_of
         self._work = work
@@ -107,7 +105,7 @@ class _Search(Generic[Question]):
         attempt.owner.waiting.clear()
 
 
-def unmet(
+def unmet[Question: Hashable](
     question: Question, needs_of: Callable[[Question], Iterable[Need]], work: Work
 ) -> list[tuple[str, str]]:
     """Return the first reasons why a question does not hold, each as a path and a problem.

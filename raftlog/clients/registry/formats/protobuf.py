@@ -286,7 +286,7 @@ class _Loader:
         """Read a file that is either a descriptor in base64, or text."""
         try:
             file = FileDescriptorProto.FromString(base64.b64decode(text, validate=True))
-        except (DecodeError, ValueError):
+        except DecodeError, ValueError:
             file, maps = parse_file(text, name)
             self.parsed.append(file)
             self.maps |= maps

@@ -119,7 +119,7 @@ class Options:
                 return None
             descriptor = self._pool.FindMessageTypeByName(options.DESCRIPTOR.full_name)
             return GetMessageClass(descriptor)()
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             return None
 
     def _set(self, options: Message, option: Any, scope: str) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.descriptor_pb2 import (
     DescriptorProto,
@@ -35,7 +35,6 @@ from raftlog.clients.registry.formats.protobuf_parser import (
 from raftlog.clients.registry.formats.protobuf_tokens import WORD
 
 Field = FieldDescriptorProto
-Item = TypeVar("Item")
 
 INDENT: Final = "  "
 SCALAR_NAMES: Final = {number: name for name, number in SCALARS.items()}
@@ -267,7 +266,7 @@ class Writer:
         ]
         return [f"reserved {one};" for one in numbers + names]
 
-    def _sorted(self, items: Iterable[Item], key: Callable[[Item], Any]) -> Iterable[Item]:
+    def _sorted[Item](self, items: Iterable[Item], key: Callable[[Item], Any]) -> Iterable[Item]:
         return sorted(items, key=key) if self._normalize else items
 
 

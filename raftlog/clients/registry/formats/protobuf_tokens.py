@@ -155,7 +155,7 @@ class Tokens:
                 raise self.expected("a string")
             try:
                 parts.append(ESCAPE.sub(_unescaped, self.next[1:-1].encode()))
-            except (KeyError, ValueError):
+            except KeyError, ValueError:
                 raise self.error("the string has a wrong escape") from None
             self.take()
         return b"".join(parts)

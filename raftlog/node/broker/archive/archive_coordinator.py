@@ -218,7 +218,7 @@ class ArchiveCoordinator:
                 if self.is_active:
                     await archive.topic.snapshots.share()
                 failure_count = 0
-            except (StoreError, StorageError):
+            except StoreError, StorageError:
                 # No restore needs it, and other work reports a failed store or disk.
                 failure_count += 1
             await archive.rest(failure_count)

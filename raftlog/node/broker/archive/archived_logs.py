@@ -245,7 +245,7 @@ class ArchivedLogs:
                 end_offset=end_offset,
                 is_committed=is_committed,
             )
-        except (ApiError, StoreError):
+        except ApiError, StoreError:
             raise
         except Exception as error:
             raise StoreError(self._archive.unexpected.note(READING, error)) from None

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, defaultdict
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.background import cancel_and_wait
 from raftlog.base.errors import StoreError
@@ -22,8 +22,7 @@ ENTRY_BYTES: Final = 500  # Counted for each entry besides its content.
 UNUSED_S: Final = 10.0
 KEPT_BYTES: Final = 8 * 2**20
 
-Value = TypeVar("Value")
-Load: TypeAlias = Callable[[], Awaitable[tuple[Value, int]]]
+type Load[Value] = Callable[[], Awaitable[tuple[Value, int]]]
 """Returns a value and its size in bytes, or raises StoreError."""
 
 
@@ -49,7 +48,7 @@ class Cache:
         self._was_used = False  # Since the timer was set.
         self._timer: asyncio.TimerHandle | None = None
 
-    async def get(self, key: Hashable, load: Load[Value], *, lane: str = "") -> Value:
+    async def get[Value](self, key: Hashable, load: Load[Value], *, lane: str = "") -> Value:
         """Return the value of a key, which is loaded if necessary. Raises StoreError."""
         value: Value
         self._was_used = True
@@ -99,7 +98,7 @@ class Cache:
         task.add_done_callback(lambda _: task.cancelled() or task.exception())
         return task
 
-    async def _load(self, key: Hashable, load: Load[Value], lane: str) -> Value:
+    async def _load[Value](self, key: Hashable, load: Load[Value], lane: str) -> Value:
         try:
             async with self._places[lane]:
                 value, size_bytes = await load()

@@ -20,7 +20,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -52,7 +52,7 @@ ITEMS_PER_SLICE: Final = 500
 ROUNDS_PER_QUIET_LOOK: Final = 5  # Without a note or a new state, most rounds are skipped.
 ROUNDS_PER_LISTING: Final = 60  # Between two listings of all backups: an hour by default.
 
-_Topics: TypeAlias = dict[TopicId, tuple[Topic, Mapping[str, str]]]
+type _Topics = dict[TopicId, tuple[Topic, Mapping[str, str]]]
 """Topics, each with its configs."""
 
 logger = logging.getLogger(__name__)

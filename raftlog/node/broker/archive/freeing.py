@@ -257,7 +257,7 @@ class Freeing:
         """
         try:
             head = (await read_note(self._archive.store, note_key)).head
-        except (ObjectDamaged, ObjectMissing):
+        except ObjectDamaged, ObjectMissing:
             return None
         return head.stamp if head.is_deleted else None
 

@@ -184,7 +184,7 @@ class Merges:
                     indexes, blocks = result
                     with self._files.checking(source, LOG):
                         await in_slices(joined.add(indexes, blocks), self._archive.pace.pause)
-                except (ObjectDamaged, ObjectMissing):  # The read has reported it.
+                except ObjectDamaged, ObjectMissing:  # The read has reported it.
                     # On a drive that is not mounted, all objects seem to be missing.
                     await self._archive.claim.require_archive()
                     state.unreadable.add(source.segment.id)

@@ -750,7 +750,7 @@ class PartitionBackup:
                 if first == newest.stamp
                 else await get_head(self._archive.store, self.progress.name, first)
             )
-        except (ObjectDamaged, ObjectMissing):
+        except ObjectDamaged, ObjectMissing:
             return None  # A restore finds its pieces without it, so they all stay.
         return {*oldest.named(), *newest.named()}
 

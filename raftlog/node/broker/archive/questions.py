@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.background import BackgroundTasks
 from raftlog.base.errors import RaftlogError
@@ -20,7 +20,7 @@ from raftlog.node.broker.archive.archive import Archive
 WAIT_MS: Final = 500  # A request waits this long for its answer.
 KEPT_MS: Final = 2000  # An answer that nobody has fetched within this time is out of date.
 
-Work: TypeAlias = Callable[[], Awaitable[ArchiveAnswer | Sequence[str]]]
+type Work = Callable[[], Awaitable[ArchiveAnswer | Sequence[str]]]
 """Returns an answer, or only its lines. Raises RaftlogError."""
 
 

@@ -234,7 +234,7 @@ class Recorder:
         try:
             if reads:  # Otherwise an idle cluster would send more requests.
                 await read_restore_point(self._archive.store, self._recorded_id)
-        except (ObjectMissing, ObjectDamaged):
+        except ObjectMissing, ObjectDamaged:
             return True
         return False
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.config.ignored import FORMER
 from raftlog.base.config.node import KEYS, Settings, listener_key
@@ -20,7 +20,7 @@ from raftlog.node.core.metadata.configs import BrokerConfigs
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.node.core.metadata.records import RESOURCE_BROKER
 
-Reconfigure: TypeAlias = Callable[[Settings], None]
+type Reconfigure = Callable[[Settings], None]
 
 # A partition move sets these on a broker, to recognize its own throttle later. The throttle works,
 # so a warning about ignored settings would mislead.

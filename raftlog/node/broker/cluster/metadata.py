@@ -11,14 +11,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import TypeAlias
 
 from raftlog.base.errors import RequestTimedOut
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage
 
 logger = logging.getLogger(__name__)
 
-Subscriber: TypeAlias = Callable[[MetadataImage, MetadataDelta], None]
+type Subscriber = Callable[[MetadataImage, MetadataDelta], None]
 
 
 class MetadataFollower:

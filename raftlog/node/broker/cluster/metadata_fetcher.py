@@ -218,7 +218,7 @@ class MetadataFetcher:
         self._set_leader(leader_id if has_learned_id else node_id, self._leader_epoch)
         try:
             await self._apply_response(peer, answer)
-        except (ApiError, PeerUnreachable, DamagedMetadata):
+        except ApiError, PeerUnreachable, DamagedMetadata:
             raise
         except Exception as error:
             raise DamagedMetadata(

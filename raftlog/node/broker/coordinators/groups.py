@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.config.node import Settings
 from raftlog.base.environment import Environment
@@ -31,7 +31,7 @@ from raftlog.node.core.coordinators.tenants import GROUPS
 TOPICS_PER_STEP: Final = 500  # The topic names that are matched in one iteration of the event loop.
 STEP_MS_MAX: Final = 3  # A step ends earlier if the expression is slow.
 
-GroupCoordinators: TypeAlias = CoordinatorRuntime[GroupShard]
+type GroupCoordinators = CoordinatorRuntime[GroupShard]
 
 logger = logging.getLogger(__name__)
 

@@ -12,14 +12,14 @@ import itertools
 import logging
 from collections.abc import Generator, Iterable
 from contextlib import suppress
-from typing import Any, Final, Generic, cast
+from typing import Any, Final, cast
 
 from raftlog.base.errors import ApiError, MessageTooLarge
 from raftlog.base.ids import Offset, ProducerId, TopicPartition
 from raftlog.base.protocol.batches import NO_PRODUCER_ID, iterate_batches
 from raftlog.base.slices import SliceScheduler, Turns
 from raftlog.node.broker.replication.committed import PACKED_BYTES_MAX, CommittedLog, LogChanged
-from raftlog.node.core.coordinators.shard import AnyShard, Shard, Tenant, TransactionalShard
+from raftlog.node.core.coordinators.shard import Shard, Tenant, TransactionalShard
 from raftlog.node.core.coordinators.steps import with_pauses
 from raftlog.node.core.log.replay.all_records import TransactionEnd, is_next, records_of
 from raftlog.node.core.log.replay.latest_per_key import KeyedRecord, LatestPerKey
@@ -56,7 +56,7 @@ class UnreadableRecord(LogChanged):
     """
 
 
-class Replayed(Generic[AnyShard]):
+class Replayed[AnyShard: Shard[Any]]:
     """A shard that has all records of `log` below `end_offset`, and no others."""
 
     def __init__(
@@ -129,7 +129,7 @@ class LoadOrder:
             self._burst_start_s = loop.time()
 
 
-class LogLoader(Generic[AnyShard]):
+class LogLoader[AnyShard: Shard[Any]]:
     """The loader of all partitions of one tenant on a broker.
 
     Partitions that this broker leads are loaded together, the smallest first, and a stalled one

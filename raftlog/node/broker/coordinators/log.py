@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 from itertools import chain
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from raftlog.base.background import TIMER_PRECISION_S, Alarm
 from raftlog.base.environment import Clock
@@ -38,10 +38,7 @@ WRITES_PENDING_MAX: Final = 10_000
 RECORD_OVERHEAD_BYTES: Final = 32
 
 
-Turn = TypeVar("Turn", contravariant=True)
-
-
-class Writer(Protocol[Turn]):
+class Writer[Turn](Protocol):
     """Gets the results of writes, in the order of the log. `turn` is what was given to `append`."""
 
     def committed(self, turn: Turn, first_offset: Offset) -> asyncio.Future[None] | None:
@@ -103,7 +100,7 @@ class _Batch(NamedTuple):
     due_s: float  # When its clients get a timeout, in the loop's time.
 
 
-class CoordinatorLog(Generic[Turn]):
+class CoordinatorLog[Turn]:
     """The writes to one partition in one leader epoch."""
 
     def __init__(

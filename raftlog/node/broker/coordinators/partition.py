@@ -22,7 +22,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
@@ -50,10 +50,10 @@ from raftlog.node.broker.coordinators.turns import KeyTurns
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.core.coordinators.shard import (
     LATER,
-    AnyShard,
     DelayedReply,
     KeyValue,
     Outcome,
+    Shard,
     Tenant,
     Ticket,
     TurnContext,
@@ -68,10 +68,9 @@ RETRY_PAUSE_MS: Final = 1000
 
 APPLIED_BYTES_PER_STEP: Final = 16 * 1024  # About 250 offsets, or 2,000 assigned partitions.
 
-Reply = TypeVar("Reply")
-Decide: TypeAlias = Callable[[AnyShard, TurnContext], Outcome[Reply]]
+type Decide[AnyShard, Reply] = Callable[[AnyShard, TurnContext], Outcome[Reply]]
 # Does an item of `Outcome.work`, and returns the next decision.
-Work: TypeAlias = Callable[[Any], Awaitable[Decide[AnyShard, Any]]]
+type Work[AnyShard] = Callable[[Any], Awaitable[Decide[AnyShard, Any]]]
 
 NOTHING: Final[Outcome[None]] = Outcome(None)
 
@@ -97,7 +96,7 @@ class _Ending(NamedTuple):
     end: TransactionMarker
 
 
-class CoordinatorPartition(Generic[AnyShard]):
+class CoordinatorPartition[AnyShard: Shard[Any]]:
     """One partition in one leader epoch. Every method runs on the event loop."""
 
     def __init__(
@@ -250,7 +249,7 @@ class CoordinatorPartition(Generic[AnyShard]):
 
     # -- decisions
 
-    async def decide(
+    async def decide[Reply](
         self,
         key: str,
         decision: Decide[AnyShard, Reply],
@@ -268,7 +267,7 @@ class CoordinatorPartition(Generic[AnyShard]):
         self._decide_and_write(turn, decision)
         return await self._wait(ticket)
 
-    async def _wait(self, ticket: asyncio.Future[Reply]) -> Reply:
+    async def _wait[Reply](self, ticket: asyncio.Future[Reply]) -> Reply:
         self._waiting[ticket] = None
         try:
             return await ticket

@@ -14,7 +14,7 @@ import uuid
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.config.node import Settings
 from raftlog.base.environment import Environment
@@ -25,16 +25,14 @@ from raftlog.node.broker.cluster.auto_topics import AutoTopics
 from raftlog.node.broker.cluster.metadata import MetadataFollower
 from raftlog.node.broker.coordinators.loader import LogLoader
 from raftlog.node.broker.coordinators.log import ClientTransaction, TransactionMarker
-from raftlog.node.broker.coordinators.partition import CoordinatorPartition, Decide, Reply, Work
+from raftlog.node.broker.coordinators.partition import CoordinatorPartition, Decide, Work
 from raftlog.node.broker.coordinators.standby import Standby
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
-from raftlog.node.core.coordinators.shard import AnyShard, Instant, Tenant, Ticket, TurnContext
+from raftlog.node.core.coordinators.shard import Instant, Shard, Tenant, Ticket, TurnContext
 from raftlog.node.core.log.producers import EndMarker
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage
 
 READY_WAIT_MS: Final = 5_000  # As long as a write may take.
-
-Item = TypeVar("Item")
 
 
 class CoordinatorNode(NamedTuple):
@@ -45,7 +43,7 @@ class CoordinatorNode(NamedTuple):
     port: int
 
 
-class CoordinatorRuntime(Generic[AnyShard]):
+class CoordinatorRuntime[AnyShard: Shard[Any]]:
     """All coordinators of one tenant on this broker. Every method runs on the event loop.
 
     Methods raise NotCoordinator if another broker leads the key's partition, and
@@ -257,7 +255,7 @@ class CoordinatorRuntime(Generic[AnyShard]):
             )
         return CoordinatorNode(broker.node_id, endpoint.host, endpoint.port)
 
-    async def decide(
+    async def decide[Reply](
         self,
         key: str,
         decision: Decide[AnyShard, Reply],
@@ -379,7 +377,7 @@ class CoordinatorRuntime(Generic[AnyShard]):
             for number in hosted
         ]
 
-    async def collect(self, view: Callable[[AnyShard], Iterable[Item | None]]) -> list[Item]:
+    async def collect[Item](self, view: Callable[[AnyShard], Iterable[Item | None]]) -> list[Item]:
         """Return what `view` yields for each shard of this broker, without None.
 
         `view` should do only a little work for each item, because the event loop runs only between

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice, starmap
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from raftlog.base.errors import ApiError, NotLeaderOrFollower, error_for
 from raftlog.base.ids import NO_NODE, GroupId, NodeId, Offset, TopicId, TopicName, TopicPartition
@@ -39,9 +39,7 @@ from raftlog.node.network.peers import PeerUnreachable
 REQUESTS_IN_FLIGHT_MAX: Final = 100  # A group may subscribe to thousands of partitions.
 REQUESTS_PER_TURN: Final = 20  # Starting them takes about two milliseconds.
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
-Errors: TypeAlias = Mapping[Place, ApiError | None]  # None means success.
+type Errors = Mapping[Place, ApiError | None]  # None means success.
 
 
 async def initialize_states(states: ShareStateClient, work: InitializeStates) -> Errors:
@@ -179,7 +177,7 @@ class ShareOffsets:
         return offset
 
 
-async def _of_each(
+async def _of_each[Item, Result](
     items: Iterable[Item], work: Callable[[Item], Awaitable[Result]]
 ) -> dict[Item, Result | ApiError]:
     """Return the result of each item, or its error."""

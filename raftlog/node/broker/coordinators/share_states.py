@@ -18,7 +18,7 @@ from raftlog.base.errors import ApiError, RequestTimedOut, UnknownTopicOrPartiti
 from raftlog.base.ids import LeaderEpoch, Offset, TopicPartition
 from raftlog.node.broker.cluster.auto_topics import AutoTopics
 from raftlog.node.broker.cluster.metadata import MetadataFollower
-from raftlog.node.broker.coordinators.partition import Decide, Reply
+from raftlog.node.broker.coordinators.partition import Decide
 from raftlog.node.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.core.coordinators.shard import Outcome, TurnContext
@@ -73,7 +73,7 @@ class ShareCoordinators:
         self._background.cancel()
         await self.runtime.close()
 
-    async def decide(
+    async def decide[Reply](
         self,
         partition: SharePartition,
         decision: Decide[ShareShard, Reply],

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Generator, Iterable
-from typing import Final, Generic
+from typing import Any, Final
 
 from raftlog.base.background import OccasionalWork
 from raftlog.base.errors import (
@@ -23,7 +23,7 @@ from raftlog.base.slices import SliceScheduler
 from raftlog.node.broker.coordinators.loader import LogLoader, Replayed, UnreadableRecord, Urgency
 from raftlog.node.broker.replication.committed import LogChanged
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
-from raftlog.node.core.coordinators.shard import AnyShard, Tenant
+from raftlog.node.core.coordinators.shard import Shard, Tenant
 
 GATHER_MS: Final = 100  # A follower collects committed records this long before it replays them.
 REPAIR_WAIT_MS: Final = 500  # How often to check whether a damaged log is repaired.
@@ -32,7 +32,7 @@ REPLICA_GONE: Final = (NotLeaderOrFollower, KafkaStorageError, UnknownTopicOrPar
 logger = logging.getLogger(__name__)
 
 
-class Standby(Generic[AnyShard]):
+class Standby[AnyShard: Shard[Any]]:
     """The owner of one partition's shard on this broker.
 
     It lends the shard to the coordinator from election to resignation.

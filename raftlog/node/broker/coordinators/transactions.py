@@ -20,7 +20,7 @@ from raftlog.node.broker.cluster.auto_topics import AutoTopics
 from raftlog.node.broker.cluster.metadata import MetadataFollower
 from raftlog.node.broker.cluster.producer_churn import ProducerChurn
 from raftlog.node.broker.cluster.producer_ids import ProducerIds
-from raftlog.node.broker.coordinators.partition import Decide, Reply
+from raftlog.node.broker.coordinators.partition import Decide
 from raftlog.node.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.broker.transactions.commit_pause import CommitPause
@@ -103,7 +103,7 @@ class TransactionCoordinators:
                 return partition.name
         return None
 
-    async def decide(
+    async def decide[Reply](
         self, transactional_id: str, decision: Decide[TransactionShard, Reply]
     ) -> Reply:
         """Run a decision about a transactional id.

@@ -159,9 +159,7 @@ class LostMarkers:
             if not is_open and not is_aborted:
                 yield producer_id
 
-    async def _batches(
-        self, offsets: range
-    ) -> AsyncGenerator[tuple[BatchHeader, memoryview], None]:
+    async def _batches(self, offsets: range) -> AsyncGenerator[tuple[BatchHeader, memoryview]]:
         """Yield the batches of these offsets, up to the first one that can't be read."""
         offset = offsets.start
         with suppress(CorruptMessage, OffsetOutOfRange, UnsupportedForMessageFormat):

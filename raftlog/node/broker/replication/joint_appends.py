@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from raftlog.base.environment import Clock
 from raftlog.base.errors import ApiError
@@ -49,7 +49,7 @@ _PRODUCER_EPOCH: Final = 10
 _BASE_SEQUENCE: Final = 11
 _RECORD_COUNT: Final = 12
 
-Acks: TypeAlias = tuple[int, int]
+type Acks = tuple[int, int]
 """A request's acks, 1 (this replica) or -1 (all in the ISR), and its timeout in ms."""
 _REQUIRED_ACKS: Final = 0  # An index into `Acks`.
 

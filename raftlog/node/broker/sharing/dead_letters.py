@@ -16,7 +16,7 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from itertools import islice
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.background import BackgroundTasks
 from raftlog.base.config.node import Settings
@@ -52,7 +52,7 @@ BATCH_BYTES_MAX: Final = 1024 * 1024  # Only a single letter makes a batch large
 RECORD_OVERHEAD_BYTES: Final = 100  # For a record's lengths, and the batch's header.
 HEADER_OVERHEAD_BYTES: Final = 10
 
-_Letter: TypeAlias = tuple[Offset, DeadLetters]
+type _Letter = tuple[Offset, DeadLetters]
 """The offset of one record, and the range of given-up records to which it belongs."""
 
 logger = logging.getLogger(__name__)

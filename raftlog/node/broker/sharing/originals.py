@@ -9,7 +9,7 @@ import logging
 from array import array
 from bisect import bisect_left
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.environment import Buffer, in_memory
 from raftlog.base.errors import (
@@ -34,7 +34,7 @@ KEPT_BATCHES_MAX: Final = 64
 NO_ORIGINAL: Final = Record(0, 0, None, None)
 
 # The partition and its leader epoch. Within one epoch, the record at an offset does not change.
-_Source: TypeAlias = tuple[TopicId, int, LeaderEpoch]
+type _Source = tuple[TopicId, int, LeaderEpoch]
 
 logger = logging.getLogger(__name__)
 

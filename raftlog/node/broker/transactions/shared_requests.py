@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable, Mapping, Sequence
-from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol
 
 from msgspec import Struct, field
 
@@ -36,12 +36,11 @@ class WithPartitions(Protocol):
     def partitions(self) -> Collection[TopicPartition]: ...
 
 
-Item = TypeVar("Item", bound=WithPartitions)
-PartitionErrors: TypeAlias = Mapping[TopicPartition, ErrorCode]
-_Waiting: TypeAlias = tuple[Item, "asyncio.Future[PartitionErrors]"]
+type PartitionErrors = Mapping[TopicPartition, ErrorCode]
+type _Waiting[Item: WithPartitions] = tuple[Item, "asyncio.Future[PartitionErrors]"]
 
 
-class ItemApi(Struct, Generic[Item], frozen=True, kw_only=True):
+class ItemApi[Item: WithPartitions](Struct, frozen=True, kw_only=True):
     """An API whose response has an error code for each partition of each item.
 
     `key` identifies an item in the response, so a request has at most one item of each key.
@@ -54,14 +53,14 @@ class ItemApi(Struct, Generic[Item], frozen=True, kw_only=True):
     decode: Callable[[Fields], Iterable[tuple[Hashable, PartitionErrors]]]
 
 
-class _BrokerQueue(Struct, Generic[Item]):
+class _BrokerQueue[Item: WithPartitions](Struct):
     """The unsent items for one broker, each with the future that gets its result."""
 
     due: deque[_Waiting[Item]] = field(default_factory=deque)
     in_flight_count: int = 0
 
 
-class GatheredRequests(Generic[Item]):
+class GatheredRequests[Item: WithPartitions]:
     """Sends the items of one API."""
 
     def __init__(

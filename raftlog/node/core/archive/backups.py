@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -53,7 +53,7 @@ class Stamp(NamedTuple):
     counter: int
 
 
-Listing: TypeAlias = Mapping[tuple[Stamp, str], int]
+type Listing = Mapping[tuple[Stamp, str], int]
 """The sizes of the objects of one backup, by their stamps and suffixes."""
 
 

@@ -7,7 +7,7 @@ is the same in every version, so that a damaged object can be told from one of a
 from __future__ import annotations
 
 import struct
-from typing import Annotated, Final, TypeAlias, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 
@@ -18,10 +18,8 @@ from raftlog.base.protocol.checksum import crc32c
 MAGIC: Final = b"RLAR"
 _CHECKSUM: Final = struct.Struct(">I")
 
-StoredOffset: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=2**62)]
+type StoredOffset = Annotated[int, msgspec.Meta(ge=-1, le=2**62)]
 """An offset in an object. The limit leaves a restored log room to grow."""
-
-_Value = TypeVar("_Value")
 
 
 class NewerFormat(StoreError):
@@ -57,7 +55,7 @@ def pack(value: object, *, version: int) -> bytes:
     return seal(msgspec.msgpack.encode(value), version=version)
 
 
-def unpack(key: str, sealed: Buffer, cls: type[_Value], *, version: int) -> _Value:
+def unpack[Value](key: str, sealed: Buffer, cls: type[Value], *, version: int) -> Value:
     """The inverse of `pack`. Raises ObjectDamaged, NewerFormat."""
     try:
         return msgspec.msgpack.decode(unseal(key, sealed, version=version), type=cls)

@@ -15,7 +15,7 @@ import re
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
-from typing import Annotated, Any, Final, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -44,9 +44,9 @@ _CRC_END_BYTES: Final = len(_CRC_END % 0)
 _FOLDER: Final = re.compile(r"([^/]+)-([A-Za-z0-9_-]{22})/")
 
 # These three limits are those of Kafka's record of a segment.
-_Size: TypeAlias = Annotated[int, msgspec.Meta(ge=0, lt=2**31)]
-_Epoch: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
-_Time: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
+type _Size = Annotated[int, msgspec.Meta(ge=0, lt=2**31)]
+type _Epoch = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
+type _Time = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 
 
 def topic_folder(topic: TopicName, topic_id: TopicId) -> str:

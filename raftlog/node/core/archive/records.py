@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 import uuid
 from collections.abc import Mapping
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 from msgspec import Struct
 
@@ -102,7 +102,7 @@ class PartitionDeleted(Struct, frozen=True, kw_only=True):
     state: Int8
 
 
-RemoteRecord: TypeAlias = SegmentAdded | SegmentUpdated | PartitionDeleted
+type RemoteRecord = SegmentAdded | SegmentUpdated | PartitionDeleted
 _TYPES: Final = (SegmentAdded, SegmentUpdated, PartitionDeleted)
 _LAYOUTS: Final[Mapping[bytes, Layout[Any]]] = {
     bytes((FRAME_VERSION, number, 0)): Layout(cls, 0) for number, cls in enumerate(_TYPES)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import enum
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.config.node import key_of
 from raftlog.base.config.types import ConfigKey, ConfigType, SettingKey, UpdateMode, text_of
@@ -21,7 +21,7 @@ from raftlog.base.protocol.error_phrases import UNKNOWN_BROKER_CONFIG
 from raftlog.base.text.lists import join_list, split_paths
 from raftlog.node.core.metadata.configs import UNCHOSEN
 
-Changes: TypeAlias = Mapping[str, str | None]
+type Changes = Mapping[str, str | None]
 """New values by config name, or None for a config that is deleted."""
 
 NODE_ID_DIGITS_MAX: Final = 10

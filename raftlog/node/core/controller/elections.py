@@ -22,7 +22,7 @@ import enum
 import uuid
 from collections.abc import Callable, Container, Generator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.config.node import Settings
 from raftlog.base.ids import DIRECTORY_UNASSIGNED, NO_NODE, NodeId, TopicId
@@ -41,9 +41,9 @@ PARTITIONS_SCANNED_PER_STEP: Final = 2000
 
 # Returns more replicas of a partition that are known to have had all committed records, although
 # the metadata no longer says so.
-Witness: TypeAlias = Callable[[Topic, int], Sequence[NodeId]]
+type Witness = Callable[[Topic, int], Sequence[NodeId]]
 # Yields after each small step, and returns the records.
-Changing: TypeAlias = Generator[None, None, list[r.PartitionChangeRecord]]
+type Changing = Generator[None, None, list[r.PartitionChangeRecord]]
 
 
 class Election(enum.Enum):

@@ -40,7 +40,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -126,7 +126,7 @@ class Report(NamedTuple):
         return epochs[-1] if epochs else NO_LEADER_EPOCH
 
 
-Reports: TypeAlias = Mapping[tuple[TopicId, int], Mapping[NodeId, Report]]
+type Reports = Mapping[tuple[TopicId, int], Mapping[NodeId, Report]]
 
 
 class Candidates:

@@ -43,7 +43,7 @@ class Restarts:
 
     def follow(
         self, before: MetadataImage, after: MetadataImage, delta: MetadataDelta
-    ) -> Generator[None, None, None]:
+    ) -> Generator[None]:
         """Add and drop proofs for one decision, before it is committed."""
         for name in delta.deleted_topics.values():
             self._by_topic.pop(name, None)

@@ -24,12 +24,9 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import (
     Any,
     Final,
-    Generic,
     NamedTuple,
     Protocol,
     Self,
-    TypeAlias,
-    TypeVar,
     runtime_checkable,
 )
 
@@ -40,13 +37,11 @@ from raftlog.base.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, ProducerId, T
 from raftlog.base.protocol.acls import ResourceType
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage
 
-KeyValue: TypeAlias = tuple[bytes, bytes | None]
-Record = TypeVar("Record", contravariant=True)
-Reply = TypeVar("Reply", covariant=True)
+type KeyValue = tuple[bytes, bytes | None]
 
 # Identifies a request that waits for its reply. The runtime creates the ticket, and the shard
 # returns it in an `DelayedReply`.
-Ticket: TypeAlias = object
+type Ticket = object
 
 
 class Instant(NamedTuple):
@@ -96,7 +91,7 @@ class DelayedReply(NamedTuple):
     reply: object
 
 
-class Outcome(Struct, Generic[Reply], frozen=True):
+class Outcome[Reply](Struct, frozen=True):
     """The result of a decision. The runtime handles its fields in this order.
 
     1. `records` are committed, all together or not at all.
@@ -116,7 +111,7 @@ class Outcome(Struct, Generic[Reply], frozen=True):
     steps: Generator[None] | None = None
 
 
-class Shard(Protocol[Record]):
+class Shard[Record](Protocol):
     """The state of one partition. Pure: time, random ids and metadata are arguments.
 
     The methods that return an iterator do a small part of their work for each item, so that the
@@ -166,7 +161,7 @@ class Shard(Protocol[Record]):
 
 
 @runtime_checkable
-class TransactionalShard(Shard[Record], Protocol[Record]):
+class TransactionalShard[Record](Shard[Record], Protocol):
     """A shard whose records can also be written in a client's transaction."""
 
     def replay_pending(self, record: Record, offset: Offset, producer_id: ProducerId) -> None:
@@ -212,10 +207,7 @@ class InternalTopic(NamedTuple):
         return configs
 
 
-AnyShard = TypeVar("AnyShard", bound=Shard[Any])
-
-
-class Tenant(Struct, Generic[AnyShard], frozen=True, kw_only=True):
+class Tenant[AnyShard: Shard[Any]](Struct, frozen=True, kw_only=True):
     """The declaration of one kind of coordinator: its topic, its keys, its state and its records.
 
     `key_type` is the type of its keys in FindCoordinator, and `resource_type` their type in ACLs.

@@ -10,24 +10,22 @@ may change, and a transaction marker may apply or drop pending offsets.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from raftlog.node.core.coordinators.shard import Outcome
 
 ITEMS_PER_STEP: Final = 200  # They take up to two milliseconds.
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
-Steps: TypeAlias = Generator[int, None, Result]
+type Steps[Result] = Generator[int, None, Result]
 
 
-def in_parts(items: Sequence[Item]) -> Iterator[Sequence[Item]]:
+def in_parts[Item](items: Sequence[Item]) -> Iterator[Sequence[Item]]:
     """Split items into steps, for a loop in which a yield for each item would cost too much."""
     for start in range(0, len(items), ITEMS_PER_STEP):
         yield items[start : start + ITEMS_PER_STEP]
 
 
-def with_pauses(steps: Steps[Result]) -> Generator[None, None, Result]:
+def with_pauses[Result](steps: Steps[Result]) -> Generator[None, None, Result]:
     """Run `steps`, and yield whenever they have handled ITEMS_PER_STEP items."""
     count = 0
     try:
@@ -41,7 +39,7 @@ def with_pauses(steps: Steps[Result]) -> Generator[None, None, Result]:
         return result
 
 
-def completed(steps: Steps[Result]) -> Result:
+def completed[Result](steps: Steps[Result]) -> Result:
     """Run `steps` without a pause, and return their result."""
     try:
         while True:
@@ -51,7 +49,7 @@ def completed(steps: Steps[Result]) -> Result:
         return result
 
 
-def stepwise(decision: Steps[Outcome[Result]]) -> Outcome[Result]:
+def stepwise[Result](decision: Steps[Outcome[Result]]) -> Outcome[Result]:
     """Return the outcome of a small decision, or an outcome that continues a large one."""
     steps = with_pauses(decision)
     try:

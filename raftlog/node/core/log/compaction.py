@@ -141,7 +141,7 @@ class CompactionFilter:
             try:
                 content = yield from keys.content_of(header, batch)
                 states = yield from keys.states_of_earlier(header, content)
-            except (CorruptMessage, MessageTooLarge):
+            except CorruptMessage, MessageTooLarge:
                 states = None
         if states is None or header.base_offset >= self._start_offset:
             return content, states

@@ -101,7 +101,7 @@ class KeyMap:
             while reader.index < header.record_count:
                 yield None
                 steps.append(reader.step())
-        except (CorruptMessage, MessageTooLarge):
+        except CorruptMessage, MessageTooLarge:
             return
 
         number = len(self._states)

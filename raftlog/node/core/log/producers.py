@@ -19,7 +19,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.environment import Buffer
 from raftlog.base.errors import (
@@ -65,7 +65,7 @@ _SNAPSHOT_CRC_END: Final = 6
 _SNAPSHOT_ENTRY: Final = struct.Struct(">qhiqiqiq")
 
 
-NextBatch: TypeAlias = tuple[ProducerEpoch, int, bool]
+type NextBatch = tuple[ProducerEpoch, int, bool]
 """A producer's epoch, its next sequence, and whether it has an open transaction."""
 
 

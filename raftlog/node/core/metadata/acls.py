@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from uuid import UUID
 
 from raftlog.base.errors import InvalidRequest
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 # The fields that tell two ACLs apart: (resource type, pattern type, resource name, principal, host,
 # operation, permission).
-AclKey: TypeAlias = tuple[int, int, str, str, str, int, int]
+type AclKey = tuple[int, int, str, str, str, int, int]
 
 _EXACT: Final = (PatternType.LITERAL, PatternType.PREFIXED)
 

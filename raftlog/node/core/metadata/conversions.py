@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
-from typing import TypeVar
 
 from raftlog.base.ids import NO_NODE, TopicId
 from raftlog.node.core.metadata import records as r
@@ -18,8 +17,6 @@ from raftlog.node.core.metadata.entities import (
     Partition,
 )
 from raftlog.node.core.metadata.history import NO_ELECTIONS, Elections
-
-Value = TypeVar("Value")
 
 
 def changed_partition(partition: Partition, change: r.PartitionChangeRecord) -> Partition:
@@ -214,5 +211,7 @@ def features_of(records: Iterable[r.RecordFeature]) -> dict[str, FeatureRange]:
     }
 
 
-def _either(changed: tuple[Value, ...] | None, before: tuple[Value, ...]) -> tuple[Value, ...]:
+def _either[Value](
+    changed: tuple[Value, ...] | None, before: tuple[Value, ...]
+) -> tuple[Value, ...]:
     return before if changed is None else changed

@@ -9,7 +9,7 @@ import enum
 import uuid
 from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct, field
 
@@ -38,9 +38,9 @@ from raftlog.node.core.metadata.history import NO_ELECTIONS, Elections
 
 EMPTY: Final[Mapping[Any, Any]] = MappingProxyType({})
 
-ConfigResource: TypeAlias = tuple[int, str]  # (resource type, resource name)
+type ConfigResource = tuple[int, str]  # (resource type, resource name)
 # ((entity type, entity name or None for the default), ...), sorted by type
-QuotaEntity: TypeAlias = tuple[tuple[str, str | None], ...]
+type QuotaEntity = tuple[tuple[str, str | None], ...]
 
 
 def quota_entity(parts: Iterable[Any]) -> QuotaEntity:

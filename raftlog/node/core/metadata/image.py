@@ -11,7 +11,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterator, Mapping
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -51,7 +51,6 @@ __all__ = [
     "partition_record",
 ]
 
-Key = TypeVar("Key")
 
 NOTHING: Final[PersistentMap[Any, Any]] = PersistentMap()
 # Snapshots are read and written in slices of a fixed number of records, so each must be small.
@@ -206,7 +205,7 @@ def difference(old: MetadataImage, new: MetadataImage) -> MetadataDelta:
     return delta
 
 
-def _changed_keys(old: Mapping[Key, Any], new: Mapping[Key, Any]) -> set[Key]:
+def _changed_keys[Key](old: Mapping[Key, Any], new: Mapping[Key, Any]) -> set[Key]:
     if old is new:
         return set()
     if not old:

@@ -10,11 +10,8 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from uuid import UUID
-
-Key = TypeVar("Key", str, UUID, tuple[Any, ...])
-Value = TypeVar("Value")
 
 SHARDS: Final = 256
 
@@ -27,7 +24,7 @@ def _shard_of(key: Any) -> int:
     return hash(key) % SHARDS
 
 
-class PersistentMap(Mapping[Key, Value]):
+class PersistentMap[Key: (str, UUID, tuple[Any, ...]), Value](Mapping[Key, Value]):
     """An immutable mapping. Its order depends only on the keys and the order of their changes."""
 
     __slots__ = ("_count", "_shards")

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import Annotated, Any, ClassVar, Final, TypeVar
+from typing import Annotated, Any, ClassVar, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -84,11 +84,12 @@ class MetadataRecord(Struct, frozen=True):
     version_max: ClassVar[int]
 
 
-RecordType = TypeVar("RecordType", bound=type[MetadataRecord])
 TYPES: dict[int, type[MetadataRecord]] = {}
 
 
-def _record(api_key: int, version_max: int = 0) -> Callable[[RecordType], RecordType]:
+def _record[RecordType: type[MetadataRecord]](
+    api_key: int, version_max: int = 0
+) -> Callable[[RecordType], RecordType]:
     def register(cls: RecordType) -> RecordType:
         cls.api_key = api_key
         cls.version_max = version_max

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice, takewhile
-from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Protocol
 
 from raftlog.base.errors import (
     FetchSessionIdNotFound,
@@ -33,7 +33,7 @@ SESSION_PARTITIONS_MAX: Final = 100_000
 # A client can ask for a topic that does not exist. So many characters count as one more partition.
 NAME_CHARS_PER_PARTITION: Final = 256
 
-Key: TypeAlias = tuple[TopicName | TopicId, int]
+type Key = tuple[TopicName | TopicId, int]
 
 
 class RequestedPartition(Protocol):
@@ -45,10 +45,7 @@ class RequestedPartition(Protocol):
     def partition(self) -> int: ...
 
 
-Target = TypeVar("Target", bound=RequestedPartition)
-
-
-class SessionPartition(Generic[Target]):
+class SessionPartition[Target: RequestedPartition]:
     """One partition of a session, with the client's last request and the offsets last sent."""
 
     __slots__ = ("high_watermark", "is_at_end", "key", "log_start_offset", "target", "watched")
@@ -83,7 +80,7 @@ class SessionPartition(Generic[Target]):
         return is_error or has_data or sent != (high_watermark, log_start_offset)
 
 
-class FetchSession(Generic[Target]):
+class FetchSession[Target: RequestedPartition]:
     """One session. Its next request must have `epoch`."""
 
     __slots__ = (
@@ -199,7 +196,7 @@ def next_epoch(epoch: int) -> int:
     return 1 if epoch >= EPOCH_MAX else epoch + 1
 
 
-class FetchSessions(Generic[Target]):
+class FetchSessions[Target: RequestedPartition]:
     """All sessions of a broker, at most `slots_max`.
 
     Those of consumers have at most `partitions_max` partitions together.

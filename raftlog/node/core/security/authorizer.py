@@ -14,7 +14,7 @@ import uuid
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain, islice
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.protocol.acls import ANY_USER, WILDCARD, Operation, PatternType, Permission
 from raftlog.base.protocol.principals import Principal
@@ -32,9 +32,9 @@ IMPLIED_BY: Final[Mapping[int, frozenset[int]]] = {
     Operation.DESCRIBE_CONFIGS: frozenset({Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS}),
 }
 
-_Pattern: TypeAlias = tuple[int, int, str]  # (resource type, pattern type, name)
+type _Pattern = tuple[int, int, str]  # (resource type, pattern type, name)
 # (operation, resource type, resource name or None for any)
-_Action: TypeAlias = tuple[int, int, str | None]
+type _Action = tuple[int, int, str | None]
 
 
 class Authorizer:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.protocol.quotas import CLIENT_ID, IP, OF_CLIENTS, USER, QuotaKey
 from raftlog.node.core.metadata.entities import QuotaEntity
@@ -22,7 +22,7 @@ CLIENTS_MAX: Final = 10_000
 LOOP_MS_PER_PERCENT: Final = 10  # 1 % of a request quota is 10 ms in each second.
 
 # (quota, user, client id or address)
-_BucketKey: TypeAlias = tuple[QuotaKey, str | None, str | None]
+type _BucketKey = tuple[QuotaKey, str | None, str | None]
 
 
 class ClientLimits(NamedTuple):

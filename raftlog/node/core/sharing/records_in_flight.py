@@ -30,7 +30,7 @@ from functools import partial
 from heapq import heappop, heappush
 from itertools import groupby
 from operator import itemgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -119,7 +119,7 @@ class Delivery(Struct, frozen=True, gc=False):
 UNDELIVERED: Final = Delivery(RecordState.AVAILABLE)
 MISSING: Final = Delivery(RecordState.ARCHIVED)
 
-Range: TypeAlias = tuple[Offset, Offset]
+type Range = tuple[Offset, Offset]
 """The first offset and the end."""
 
 

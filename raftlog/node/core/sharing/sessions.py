@@ -9,7 +9,7 @@ notices lost and repeated requests.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.errors import (
     InvalidShareSessionEpoch,
@@ -24,7 +24,7 @@ FINAL_EPOCH: Final = -1
 # up the records that others have failed for at most this long.
 ACTIVE_MS: Final = 60_000
 
-Place: TypeAlias = tuple[TopicId, int]
+type Place = tuple[TopicId, int]
 
 
 class ShareSession:

@@ -8,14 +8,11 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from typing import Generic, TypeVar
 
 from raftlog.base.ids import Offset
 
-Value = TypeVar("Value")
 
-
-class Spans(Generic[Value]):
+class Spans[Value]:
     """The values of the offsets from `start` up to `end`.
 
     `kind_of` returns a number below 256 for each value. The offsets of one kind are counted and

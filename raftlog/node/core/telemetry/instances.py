@@ -114,7 +114,7 @@ class ClientInstances:
             if kind == RESOURCE_CLIENT_METRICS:
                 try:
                     subscriptions[name] = ClientMetricsConfig.parse(values)
-                except (InvalidConfig, InvalidRequest):
+                except InvalidConfig, InvalidRequest:
                     continue
         self._configs = subscriptions
         self._version += 1

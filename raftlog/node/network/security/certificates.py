@@ -155,7 +155,7 @@ def _files(settings: SecuritySettings) -> list[str]:
 def _file_version(path: str) -> tuple[int, int] | None:
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return status.st_mtime_ns, status.st_ino
 
@@ -279,7 +279,7 @@ class OwnCertificate:
             self._shake_hands(host)
         except ssl.SSLCertVerificationError as error:
             return error.verify_code in NAME_MISMATCHES
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             pass
         return False
 

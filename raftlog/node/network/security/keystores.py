@@ -78,7 +78,7 @@ def read_apart(settings: SecuritySettings) -> Stores:
             check=True,
         )
         answer = json.loads(done.stdout)
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         # A program that embeds Python may be unable to start another Python.
         return read_stores(settings)
     if "problem" in answer:

@@ -10,7 +10,7 @@ import base64
 import hmac
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
 from raftlog.base.config.node import Settings
 from raftlog.base.environment import SystemClock
@@ -27,9 +27,9 @@ SCRAM_BYTES_MAX: Final = 4096  # The largest message of a client. Usernames are 
 
 MACHINE_TIME: Final = SystemClock().wall_ms
 
-Metadata: TypeAlias = Callable[[], MetadataImage]
-WallTime: TypeAlias = Callable[[], int]  # Returns ms since the Unix epoch.
-_Keys: TypeAlias = tuple[bytes, bytes, bytes, int]  # Salt, stored key, server key, iterations.
+type Metadata = Callable[[], MetadataImage]
+type WallTime = Callable[[], int]  # Returns ms since the Unix epoch.
+type _Keys = tuple[bytes, bytes, bytes, int]  # Salt, stored key, server key, iterations.
 
 
 class LoginRefused(Exception):

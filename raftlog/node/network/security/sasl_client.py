@@ -7,7 +7,7 @@ import hmac
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.errors import ErrorCode
 from raftlog.base.protocol.apis import ApiKey
@@ -17,9 +17,9 @@ from raftlog.node.core.security import scram
 ITERATIONS_MAX: Final = 10_000_000  # More would keep this node busy for a minute.
 
 # Sends a request, with an API key and its fields, and returns the response.
-Ask: TypeAlias = Callable[[int, Mapping[str, Any]], Awaitable[Fields]]
+type Ask = Callable[[int, Mapping[str, Any]], Awaitable[Fields]]
 # Returns the result of a function that blocks.
-RunBlocking: TypeAlias = Callable[[Callable[[], Any]], Awaitable[Any]]
+type RunBlocking = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 
 class LoginFailed(Exception):

@@ -131,7 +131,7 @@ class TokenClient:
             raise self._failure(
                 f"{self._url} gave no token: {getattr(error, 'reason', None) or error}"
             ) from None
-        except (ValueError, LookupError, TypeError, AttributeError):
+        except ValueError, LookupError, TypeError, AttributeError:
             raise self._failure(
                 f"{self._url} gave no token: the answer is not a JWT with a time at "
                 "which it expires"

@@ -122,9 +122,9 @@ class Issuer:
     def _has_key(self, token: str) -> bool:
         try:
             jwt.decode(token, self._keys, algorithms=ALGORITHMS)
-        except (BadSignatureError, InvalidKeyIdError, MissingKeyError):
+        except BadSignatureError, InvalidKeyIdError, MissingKeyError:
             return False
-        except (JoseError, ValueError):
+        except JoseError, ValueError:
             return True  # Other keys would not help.
         return True
 

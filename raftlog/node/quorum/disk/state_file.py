@@ -44,5 +44,5 @@ class StoredState(NamedTuple):
                 voter_ids=frozenset(int(voter["voterId"]) for voter in voters),
                 has_checksum=has_checksum(content),
             )
-        except (ValueError, KeyError, TypeError, OverflowError):
+        except ValueError, KeyError, TypeError, OverflowError:
             raise ValueError("a field is missing or is no number") from None

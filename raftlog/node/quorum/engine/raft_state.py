@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -21,8 +21,6 @@ from raftlog.node.quorum.states import Snapshot
 FOLLOWER: Final = 0
 CANDIDATE: Final = 1
 LEADER: Final = 2
-
-Value = TypeVar("Value")
 
 
 class Timing(Struct, frozen=True):
@@ -40,7 +38,7 @@ class Timing(Struct, frozen=True):
         return Timing(whole / 2, whole, whole / 10, 1.5 * whole)
 
 
-class _Private(Generic[Value]):
+class _Private[Value]:
     """A private attribute of pysyncobj's SyncObj."""
 
     def __init__(self, name: str) -> None:

@@ -66,7 +66,7 @@ class StoredIdentity(NamedTuple):
                 known={int(node_id): uuid.UUID(text) for node_id, text in fields["voters"].items()},
                 replaced=tuple(map(uuid.UUID, fields.get("replaced", ()))),
             )
-        except (ValueError, KeyError, TypeError, AttributeError):
+        except ValueError, KeyError, TypeError, AttributeError:
             raise ValueError("a field is missing or is no id") from None
 
 

@@ -14,7 +14,7 @@ The main question is whether the voter has lost something that it may have ackno
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from raftlog.base.environment import Files
 from raftlog.base.ids import METADATA_TOPIC_ID, LeaderEpoch, NodeId, Offset
@@ -44,8 +44,6 @@ from raftlog.node.storage.side_files.file_damage import (
     read_content,
 )
 from raftlog.node.storage.side_files.json_checksums import verified
-
-Parsed = TypeVar("Parsed")
 
 
 class Repair(NamedTuple):
@@ -157,7 +155,7 @@ class Survey:
         self._judge_vote()
         self._read_other_files()
 
-    def _parse(self, name: str, parse: Callable[[bytes], Parsed]) -> Parsed | DamagedFile:
+    def _parse[Parsed](self, name: str, parse: Callable[[bytes], Parsed]) -> Parsed | DamagedFile:
         """Read a JSON file. A flipped bit is corrected, and noted as a repair."""
         path = f"{self.directory}/{name}"
         found = read_content(self._files, path)

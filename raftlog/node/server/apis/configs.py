@@ -17,7 +17,7 @@ import functools
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.config.client_metrics import KEYS as CLIENT_METRICS_KEYS
 from raftlog.base.config.group import KEYS as GROUP_KEYS
@@ -93,7 +93,7 @@ LISTED: Final = (RESOURCE_TOPIC, RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOU
 
 _OF_LISTENERS: Final = re.compile(r"(^|\.)(ssl|sasl)\.")
 
-Outcome: TypeAlias = tuple[ErrorCode, str | None]
+type Outcome = tuple[ErrorCode, str | None]
 DONE: Final[Outcome] = (ErrorCode.none, None)
 
 

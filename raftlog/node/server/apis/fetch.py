@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 from raftlog.base.config.node import Settings
 from raftlog.base.environment import Records
@@ -77,7 +77,7 @@ _SESSION_ERRORS: Final = (
     FetchSessionTopicIdError,
 )
 
-_Topics: TypeAlias = list[tuple[Topic, list[FetchedPartition]]]
+type _Topics = list[tuple[Topic, list[FetchedPartition]]]
 
 
 class FetchHandlers:

@@ -18,7 +18,7 @@ from collections.abc import (
 )
 from functools import lru_cache
 from itertools import repeat
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from raftlog.base.errors import ApiError, ErrorCode, error_for
 from raftlog.base.grouping import grouped
@@ -69,9 +69,8 @@ ADDS_FROM: Final = 5
 CACHED_RESULTS_MAX: Final = 2048
 _RESULT: Final = struct.Struct(">ih")  # A partition and its error code.
 
-Result = TypeVar("Result")
 # Returns the entry of OffsetFetch for a topic and a partition.
-Fetched: TypeAlias = Callable[[str, int], dict[str, Any]]
+type Fetched = Callable[[str, int], dict[str, Any]]
 
 
 class OffsetHandlers:
@@ -437,7 +436,7 @@ def _result(partition: int, code: ErrorCode, is_flexible: bool) -> Encoded:
     return Encoded(content, partition_index=partition, error_code=code)
 
 
-async def _finished(steps: Steps[Result], *, may_pause: bool = True) -> Result:
+async def _finished[Result](steps: Steps[Result], *, may_pause: bool = True) -> Result:
     """Run the steps, and let other tasks run in between if there are many.
 
     Steps before a write `may_pause` only if the connection's next request can't overtake it.

@@ -18,7 +18,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.base.environment import Buffer
 from raftlog.base.errors import (
@@ -104,14 +104,14 @@ BATCHES_PER_STEP: Final = 10
 _OK: Final = ErrorCode.none
 
 # The place of a partition's outcome in the response: a topic's list, and the index in it.
-_Place: TypeAlias = tuple[list[ProducedPartition], int]
-_ProducedTopics: TypeAlias = list[tuple[Topic, list[ProducedPartition]]]
+type _Place = tuple[list[ProducedPartition], int]
+type _ProducedTopics = list[tuple[Topic, list[ProducedPartition]]]
 
 # An append that waits for its acks.
-_Waiting: TypeAlias = "tuple[_Place, TopicPartition, asyncio.Future[Appended]]"
+type _Waiting = tuple[_Place, TopicPartition, asyncio.Future[Appended]]
 # A batch that cannot be appended at once. It is still being validated, or the coordinator has to
 # confirm its transaction.
-_Late: TypeAlias = tuple[_Place, TopicPartition, bytes | ScheduledValidation]
+type _Late = tuple[_Place, TopicPartition, bytes | ScheduledValidation]
 
 logger = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from itertools import islice
 from time import perf_counter
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.environment import Clock
 from raftlog.base.ids import (
@@ -64,7 +64,7 @@ HOLD_S_MAX: Final = 0.05
 
 _PRODUCE: Final = INT16.pack(ApiKey.PRODUCE)
 
-_Outcome: TypeAlias = tuple[int, Offset, Offset] | tuple[int, Exception]
+type _Outcome = tuple[int, Offset, Offset] | tuple[int, Exception]
 """Either (partition index, first offset, log start offset) or (partition index, error)."""
 
 

@@ -6,7 +6,7 @@ Group coordinators initialize and delete the state. The leaders of partitions re
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.errors import ApiError, ErrorCode
 from raftlog.base.protocol.acls import Operation
@@ -23,7 +23,7 @@ from raftlog.node.server.dispatch.api import Api, Charge, answers
 COMPLETE_COUNTS_FROM: Final = 1  # The version with the number of finished records (KIP-1226).
 
 # Gets a share partition and its item in the request. Returns the API's own fields of its result.
-_Handle: TypeAlias = Callable[[SharePartition, Fields], Awaitable[Mapping[str, Any] | None]]
+type _Handle = Callable[[SharePartition, Fields], Awaitable[Mapping[str, Any] | None]]
 
 
 class ShareStateHandlers:

@@ -21,7 +21,7 @@ import asyncio
 import logging
 import re
 from collections.abc import Callable, Iterable
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 
 from raftlog.base.config.node import Settings
 from raftlog.base.errors import ErrorCode, InvalidFetchSessionEpoch
@@ -47,8 +47,7 @@ LIBRDKAFKA_MAX: Final = (2, 16)
 # Bindings append the release of librdkafka to their own, or send it under their own name.
 _LIBRDKAFKA: Final = re.compile(r".*(?:rdkafka|confluent-kafka-go)-v?(\d{1,4})\.(\d{1,4})")
 
-_Partition = TypeVar("_Partition", ProducedPartition, FetchedPartition)
-_Topics: TypeAlias = list[tuple[Topic, list[_Partition]]]
+type _Topics[Partition: (ProducedPartition, FetchedPartition)] = list[tuple[Topic, list[Partition]]]
 
 logger = logging.getLogger(__name__)
 
@@ -188,8 +187,8 @@ class VanishedBrokers:
         if self._vanished:
             connection.notices |= FORCE_REFRESH
 
-    def _redirect(
-        self, connection: ServerConnection, topics: _Topics[_Partition], *, has_tags: bool
+    def _redirect[Partition: (ProducedPartition, FetchedPartition)](
+        self, connection: ServerConnection, topics: _Topics[Partition], *, has_tags: bool
     ) -> list[NodeEndpoint]:
         settings = self._settings()
         redirected = self._vanished if settings.vanished_broker_redirect_enable else set()
@@ -209,7 +208,9 @@ class VanishedBrokers:
             self._image, connection.listener_name, own_id=settings.node_id, redirected=redirected
         )
 
-    def _name_a_leader(self, topics: _Topics[_Partition]) -> bool:
+    def _name_a_leader[Partition: (ProducedPartition, FetchedPartition)](
+        self, topics: _Topics[Partition]
+    ) -> bool:
         """Add the true leader to one partition, because librdkafka ignores endpoints without that.
 
         Return False if that is not possible, as when this broker is cut off itself.
@@ -229,7 +230,9 @@ class VanishedBrokers:
         return True
 
 
-def _first_success(topics: _Topics[_Partition]) -> tuple[Topic, list[_Partition], int] | None:
+def _first_success[Partition: (ProducedPartition, FetchedPartition)](
+    topics: _Topics[Partition],
+) -> tuple[Topic, list[Partition], int] | None:
     """Find a partition without an error. Return its topic, that topic's list, and its place."""
     for topic, partitions in topics:
         for place, partition in enumerate(partitions):

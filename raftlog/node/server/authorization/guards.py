@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Iterable, Mapping
 from itertools import chain
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.config.security import REGISTRY_ACLS
 from raftlog.base.errors import ErrorCode
@@ -30,7 +30,7 @@ from raftlog.node.server.answers import Handler, handled, item_errors
 from raftlog.node.server.authorization.access import Access, denied
 from raftlog.node.server.authorization.items import Items
 
-Reply: TypeAlias = Mapping[str, Any] | Awaitable[Mapping[str, Any]]
+type Reply = Mapping[str, Any] | Awaitable[Mapping[str, Any]]
 
 # The resource type for each key type of FindCoordinator.
 _KEY_RESOURCES: Final = {tenant.key_type: tenant.resource_type for tenant in TENANTS.values()}

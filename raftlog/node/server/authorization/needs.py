@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.protocol.acls import Operation, ResourceType
 from raftlog.base.protocol.messages import Fields
@@ -32,9 +32,9 @@ class Need(NamedTuple):
 
 
 # Wraps a handler, and calls it with the part of the request that is allowed.
-Guard: TypeAlias = Callable[[Access, Handler, RequestContext, Fields], Reply]
+type Guard = Callable[[Access, Handler, RequestContext, Fields], Reply]
 # An Operation alone is a permission for the cluster.
-Needs: TypeAlias = "Operation | Need | Items | Guard | tuple[Operation | Need | Items | Guard, ...]"
+type Needs = Operation | Need | Items | Guard | tuple[Operation | Need | Items | Guard, ...]
 
 OPEN: Final = ()
 READ_GROUP: Final = Need(Operation.READ, ResourceType.GROUP, "group_id")

@@ -15,7 +15,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import ModuleType
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from msgspec import Struct
 
@@ -59,11 +59,11 @@ class Charge(enum.Enum):
 
 # Decides a request on the active controller. It gets the image and the request. It also gets
 # `settings`, `rng` and `context` (the client's principal and the time) if it has such parameters.
-Decider: TypeAlias = Callable[..., Decision[MetadataRecord, Any] | Deciding[MetadataRecord, Any]]
+type Decider = Callable[..., Decision[MetadataRecord, Any] | Deciding[MetadataRecord, Any]]
 # A predicate that is true for an image that already contains a certain change.
-Shown: TypeAlias = Callable[[MetadataImage], bool]
+type Shown = Callable[[MetadataImage], bool]
 # Builds that predicate from the image before the request, the request and its response.
-Visible: TypeAlias = Callable[[MetadataImage, Fields, Fields], Shown]
+type Visible = Callable[[MetadataImage, Fields, Fields], Shown]
 
 
 class Mutations(NamedTuple):
@@ -131,11 +131,10 @@ class Api(Struct, frozen=True, eq=False):
         return listener in self.on or (listener is Listeners.CONTROLLER and self.is_forwarded)
 
 
-Method = TypeVar("Method", bound=Callable[..., Any])
 _DECLARED: Final = "declared_apis"  # The attribute of a method with its APIs.
 
 
-def answers(*apis: Api) -> Callable[[Method], Method]:
+def answers[Method: Callable[..., Any]](*apis: Api) -> Callable[[Method], Method]:
     """Declare the decorated method as the handler of these APIs."""
 
     def declare(method: Method) -> Method:

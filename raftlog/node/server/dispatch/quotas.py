@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping, S
 from functools import partial
 from struct import Struct
 from types import coroutine
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from raftlog.base.config.node import Settings
 from raftlog.base.environment import Clock, Records, in_memory, joined
@@ -41,7 +41,7 @@ PAUSE_MS_MAX: Final = 30_000
 
 _THROTTLE_TIME: Final = Struct(">i")
 
-Handle: TypeAlias = Callable[[RequestContext, memoryview], Response | Awaitable[Response]]
+type Handle = Callable[[RequestContext, memoryview], Response | Awaitable[Response]]
 
 # The arrays of topics in requests that create or delete partitions.
 TOPIC_ARRAYS: Final = ("topics", "topic_names")

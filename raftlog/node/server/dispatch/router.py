@@ -14,7 +14,7 @@ import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, partial
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 from raftlog.base.errors import ApiError, ErrorCode
 from raftlog.base.ids import NodeId
@@ -37,13 +37,13 @@ from raftlog.node.server.dispatch.isolation import StaleLookups, send_away
 
 # Called before every handler. Raises ApiError to refuse the request. The handler checks the access
 # to single resources.
-Check: TypeAlias = Callable[[RequestContext], None]
+type Check = Callable[[RequestContext], None]
 # Handles a request with the function in its last argument, and measures what it costs.
-Measure: TypeAlias = Callable[
+type Measure = Callable[
     [RequestContext, memoryview, "RawHandler"], "Response | Awaitable[Response]"
 ]
 # Returns the fields of the ApiVersions response about features.
-FeaturesSource: TypeAlias = Callable[[], Mapping[str, Any]]
+type FeaturesSource = Callable[[], Mapping[str, Any]]
 
 # Lowest versions that ApiVersions returns instead of the real ones, as Kafka does. Older librdkafka
 # (such as 2.6) only compresses if the cluster has Produce v0 (KAFKA-18659).

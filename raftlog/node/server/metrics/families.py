@@ -9,7 +9,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from raftlog.base.environment import ConnectionSlots
 from raftlog.base.errors import ErrorCode
@@ -31,8 +31,6 @@ from raftlog.node.storage.manager import LogManager
 TOPICS_NAMED_MAX: Final = 1_000  # Further ones are added up in the topic OTHER_TOPICS.
 OFFSETS_MAX: Final = 10_000  # Series of partitions, and of groups. Further ones are left out.
 OTHER_TOPICS: Final = "(others)"
-
-Part = TypeVar("Part")
 
 
 class Node(Protocol):
@@ -622,7 +620,7 @@ def _label(name: str) -> str:
     return usable if usable and not usable[0].isdigit() else f"attribute_{usable}"
 
 
-def _present(part: Part | None) -> Part:
+def _present[Part](part: Part | None) -> Part:
     """Return a part of the node. Raises _Absent if the node does not have it."""
     if part is None:
         raise _Absent

@@ -6,7 +6,7 @@ It changes nothing in the cluster.
 from __future__ import annotations
 
 import asyncio
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.config.node import Settings
 from raftlog.base.environment import Environment
@@ -54,7 +54,7 @@ class Silence(NamedTuple):
     reason: str
 
 
-Reply: TypeAlias = ControllerAnswer | Waiting | Silence
+type Reply = ControllerAnswer | Waiting | Silence
 
 
 async def ask_controllers(

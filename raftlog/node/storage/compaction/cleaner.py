@@ -162,7 +162,7 @@ class LogCleaner:
             await self._clean(name, log, plan)
         except RecordsDamaged:
             return False  # The repair comes first.
-        except (NoRoom, DiskFull):
+        except NoRoom, DiskFull:
             now_ms = self._environment.clock.monotonic_ms()
             self._without_room[log] = (now_ms, self._free_bytes(log))
             logger.warning("%s is not compacted until its disk has more room", log.directory)

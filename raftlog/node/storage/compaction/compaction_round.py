@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from typing import Final, Protocol, TypeAlias, TypeVar
+from typing import Final, Protocol
 
 from msgspec import Struct
 
@@ -52,8 +52,7 @@ INT64_MAX: Final = 2**63 - 1
 LEFT_FREE_BYTES: Final = 32 * 1024 * 1024
 COPIES_PER_FREE_SPACE: Final = 16  # Replicas on the same disk make their copies at the same time.
 
-Result = TypeVar("Result")
-_Batch: TypeAlias = tuple[BatchHeader, Buffer]
+type _Batch = tuple[BatchHeader, Buffer]
 
 
 class Abandoned(Exception):
@@ -300,7 +299,7 @@ class CompactionRound:
                 return keys if await self._sort_keys(keys, file) else None
             finally:
                 await file.remove()
-        except (NoRoom, DiskFull):
+        except NoRoom, DiskFull:
             return None
 
     async def _sort_keys(self, keys: PartitionedKeyMap, file: KeyFile) -> bool:
@@ -522,7 +521,7 @@ class CompactionRound:
         await asyncio.sleep(0)
         self._check()
 
-    async def _run(self, steps: Steps[Result], header: BatchHeader) -> Result:
+    async def _run[Result](self, steps: Steps[Result], header: BatchHeader) -> Result:
         """Return the result of the work on one batch."""
         if self._records_in_slice >= STEP_RECORDS:
             await self._let_others_run()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from array import array
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.environment import Files
 from raftlog.base.errors import StorageError
@@ -20,7 +20,7 @@ from raftlog.node.storage.segments.segment_files import CLEANED, file_name
 FILE_NAME: Final = file_name(OFFSET_MAX, ".keys" + CLEANED)
 SLICE_BYTES: Final = 64 * 1024  # Written or merged between two pauses: a few thousand keys.
 
-Pause: TypeAlias = Callable[[int], Awaitable[None]]
+type Pause = Callable[[int], Awaitable[None]]
 """Called after each slice, with the bytes that it has written or read."""
 
 

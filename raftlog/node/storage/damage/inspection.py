@@ -126,7 +126,7 @@ async def inspect(
             chunk = await reader.read(position, min(wanted_bytes, left_bytes))
             try:
                 wanted_bytes = walk.feed(chunk, left_bytes=left_bytes)
-            except (CorruptMessage, UnsupportedForMessageFormat):
+            except CorruptMessage, UnsupportedForMessageFormat:
                 await pace.pause(len(chunk), walk.slice_batch_count)  # These were read, too.
                 raise
             await pace.pause(walk.position - position, walk.slice_batch_count)

@@ -285,7 +285,7 @@ async def batch_at(reader: SegmentReader, position: int, end: int) -> Salvaged |
             return None
         content = await reader.read(position, header.size_bytes)
         return Salvaged(verify(content), content)
-    except (CorruptMessage, UnsupportedForMessageFormat):
+    except CorruptMessage, UnsupportedForMessageFormat:
         return None
 
 

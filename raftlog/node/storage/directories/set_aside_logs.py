@@ -182,7 +182,7 @@ def _parse(path: str, content: bytes) -> SetAsideInfo | None:
                 f"and this release reads version {VERSION}"
             )
         return msgspec.json.decode(content, type=SetAsideInfo)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from raftlog.base.environment import DiskObserver, DiskWait
-
-Result = TypeVar("Result")
 
 
 class DiskWaits:
@@ -35,7 +32,9 @@ class DiskWaits:
         self._observers += (observer,)
         return stop
 
-    async def during(self, work: Awaitable[Result], path: str, *, flushes: int = 0) -> Result:
+    async def during[Result](
+        self, work: Awaitable[Result], path: str, *, flushes: int = 0
+    ) -> Result:
         """Await `work`, and list it as waiting for the disk until it ends.
 
         `flushes` is the number of flushes that the operation makes, one after the other.

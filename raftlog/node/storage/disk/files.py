@@ -23,7 +23,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Sequence
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final
 
 from aiofiles.ospath import wrap
 
@@ -72,7 +72,6 @@ _WOULD_WAIT: Final = frozenset({errno.EAGAIN, errno.EOPNOTSUPP, errno.EINVAL, er
 # Filling a journal writes about as much as these syncs have, so a short-lived node never pays it.
 _JOURNAL_PLAN: Final = JournalPlan(size_bytes=8 * 1024 * 1024, after_syncs=256)
 
-_Result = TypeVar("_Result")
 
 logger = logging.getLogger(__name__)
 
@@ -295,11 +294,11 @@ class OsFile:
         self._require_synced()
         return found
 
-    async def _in_thread(self, action: Callable[[int], _Result]) -> _Result:
+    async def _in_thread[Result](self, action: Callable[[int], Result]) -> Result:
         """Call `action` with a descriptor of this file, off the event loop."""
         copy = self._duplicate()
 
-        def run() -> _Result:
+        def run() -> Result:
             try:
                 return action(self._fd if copy is None else copy._fd)
             except OSError as error:
@@ -417,7 +416,7 @@ class OsFiles:
     def exists(self, path: str) -> bool:
         try:
             found = os.stat(native_path(path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         except OSError as error:  # A disk that fails must not look empty.
             raise _failure("look at", path, error) from error

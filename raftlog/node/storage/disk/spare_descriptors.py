@@ -11,14 +11,12 @@ import errno
 import os
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 SPARE_COUNT: Final = 16
 RETRY_PAUSE_S: Final = 0.01
 # The retries when the reserve is empty. Other threads may be about to close their descriptors.
 RETRIES_MAX: Final = 100
-
-Result = TypeVar("Result")
 
 
 def is_shortage(error: OSError) -> bool:
@@ -52,7 +50,7 @@ class SpareDescriptors:
                 return not is_shortage(error)
         return True
 
-    def call(self, action: Callable[..., Result], *arguments: object) -> Result:
+    def call[Result](self, action: Callable[..., Result], *arguments: object) -> Result:
         """Call something that needs a descriptor, with a spare one if necessary. Raises OSError."""
         self.refill()
         retries = 0

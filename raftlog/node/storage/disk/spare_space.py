@@ -18,7 +18,7 @@ import os
 import tempfile
 import threading
 from collections.abc import Callable, Collection
-from typing import IO, Final, TypeVar
+from typing import IO, Final
 
 from raftlog.base.system import file_systems
 
@@ -33,8 +33,6 @@ SMALL_DISK_BYTES: Final = 1024**3  # Below this size, files get proportionally l
 PROBE_FILES: Final = 4
 PROBE_BYTES: Final = 8 * 1024
 NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT)
-
-Result = TypeVar("Result")
 
 
 class SpareSpace:
@@ -80,7 +78,7 @@ class SpareSpace:
                     return True
         return False
 
-    def call(self, path: str, action: Callable[..., Result], *arguments: object) -> Result:
+    def call[Result](self, path: str, action: Callable[..., Result], *arguments: object) -> Result:
         """Call something that needs space at `path`, and that may be repeated. Raises OSError."""
         part_bytes = PART_BYTES
         while True:

@@ -94,7 +94,7 @@ class SyncThreads(Executor):
             self._thread_count += 1
         try:
             self._start_thread()
-        except (RuntimeError, MemoryError):
+        except RuntimeError, MemoryError:
             # The system allows no more threads. Give half of them back, because the node needs
             # some for other work.
             with self._counting:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.compiled import mypyc_attr
 from raftlog.base.environment import Buffer
@@ -101,7 +101,7 @@ class Appended(NamedTuple):
         return self.last_offset + 1
 
 
-_Placed: TypeAlias = tuple[HeaderFields, Offset, int, Buffer]
+type _Placed = tuple[HeaderFields, Offset, int, Buffer]
 """A batch that is about to be written.
 
 The fields are its header as it was received, its base offset, its largest timestamp in ms, and its

@@ -1030,7 +1030,7 @@ def _header_after(segment: Segment) -> BatchHeader | None:
     """Return the header of the batch at which recovery has stopped, unless it is garbage."""
     try:
         header = parse_header(segment.file.read_at(segment.size_bytes, HEADER_BYTES))
-    except (StorageError, CorruptMessage):
+    except StorageError, CorruptMessage:
         return None
     return header if header.magic == MAGIC and header.base_offset == segment.end_offset else None
 

@@ -147,7 +147,7 @@ class ProducerSnapshots:
                     await in_slices(
                         ProducerStates.from_snapshot(content, end_offset=offset, now_ms=0)
                     )
-            except (ValueError, StorageError):
+            except ValueError, StorageError:
                 if offset in self._offsets and offset not in self._unread:
                     damaged.append(self._path(offset))
                 if offset in self._offsets:

@@ -18,7 +18,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.environment import Clock, Files
 from raftlog.base.errors import RaftlogError, StorageError
@@ -34,10 +34,10 @@ from raftlog.node.storage.segments.segment_checksums import Seal
 from raftlog.node.storage.segments.segment_files import LOG_SUFFIX, file_name
 from raftlog.node.storage.segments.segment_reader import WINDOW_BYTES, SegmentReader
 
-Piece: TypeAlias = Salvaged | range
+type Piece = Salvaged | range
 """An intact batch, or offsets of which no intact copy was found."""
 
-Copies: TypeAlias = Callable[[range], AsyncIterator[Piece]]
+type Copies = Callable[[range], AsyncIterator[Piece]]
 """Yields what other sources, such as other replicas, have for these offsets, in order."""
 
 NO_ROOM: Final = "the disk has no room for a copy of the segment"

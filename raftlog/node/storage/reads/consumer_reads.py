@@ -173,5 +173,5 @@ async def reaches(log: Log, offset: Offset, header: BatchHeader, batch: memoryvi
 
     try:
         return await unpack(header, batch, log.config, has_later_record)
-    except (CorruptMessage, MessageTooLarge):
+    except CorruptMessage, MessageTooLarge:
         return True  # The consumer will find out.

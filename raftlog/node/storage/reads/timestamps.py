@@ -231,7 +231,7 @@ async def first_in_batch(
 
     try:
         return await unpack(header, batch, log.config, first_in)
-    except (CorruptMessage, MessageTooLarge):
+    except CorruptMessage, MessageTooLarge:
         return TimestampOffset(header.largest_known_ms, start_offset, header.leader_epoch)
 
 
@@ -251,7 +251,7 @@ async def largest_in_batch(
         return header.max_timestamp_ms
     try:
         return await unpack(header, batch, log.config, largest_in)
-    except (CorruptMessage, MessageTooLarge):
+    except CorruptMessage, MessageTooLarge:
         return header.largest_known_ms
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.environment import Buffer
 from raftlog.base.errors import (
@@ -45,7 +45,7 @@ BATCHES_PER_SLICE: Final = 32
 # Readers load whole blocks, so more entries would save nothing.
 INDEX_INTERVAL_BYTES: Final = 64 * 1024
 
-Pause: TypeAlias = Callable[[], Awaitable[None]]
+type Pause = Callable[[], Awaitable[None]]
 """A function that is awaited between two slices."""
 
 

@@ -22,5 +22,5 @@ def end_marker(header: BatchHeader, batch: Buffer) -> EndMarker | None:
             committed=control_type == ControlType.COMMIT,
             coordinator_epoch=coordinator_epoch_of(record),
         )
-    except (CorruptMessage, IndexError):
+    except CorruptMessage, IndexError:
         return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.environment import Buffer, File
 from raftlog.base.errors import CorruptMessage, UnsupportedForMessageFormat
@@ -22,7 +22,7 @@ CHUNK_BYTES: Final = 64 * 1024
 # Larger reads are made off the event loop even if the page cache has the bytes.
 CACHED_BYTES_MAX: Final = 1 << 20
 
-Found: TypeAlias = tuple[int, BatchHeader, memoryview]
+type Found = tuple[int, BatchHeader, memoryview]
 """Byte position in the file, header, the whole batch."""
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Generator
-from typing import Final, Protocol, TypeAlias, TypeVar
+from typing import Final, Protocol
 
 from raftlog.base.environment import Buffer, File
 from raftlog.base.errors import StorageError
@@ -23,9 +23,8 @@ from raftlog.node.storage.segments.scanning import read_warm
 CACHED_STEPS: Final = range(64)  # A read that takes more is left to `run_cold`.
 COLD_STEPS_AT_ONCE: Final = 16  # The event loop runs before each further one.
 
-Result = TypeVar("Result")
 
-Steps: TypeAlias = Generator[tuple[int, int], Buffer, Result]
+type Steps[Result] = Generator[tuple[int, int], Buffer, Result]
 """It yields (position, size in bytes), gets those bytes, and returns the result."""
 
 
@@ -39,7 +38,7 @@ class HasFile(Protocol):
     def path(self) -> str: ...
 
 
-def run_cached(segment: HasFile, steps: Steps[Result]) -> Result | None:
+def run_cached[Result](segment: HasFile, steps: Steps[Result]) -> Result | None:
     """Return the result of a read, or None if it needs the disk or too many steps."""
     file = segment.file
     try:
@@ -57,7 +56,7 @@ def run_cached(segment: HasFile, steps: Steps[Result]) -> Result | None:
     return None
 
 
-def run_blocking(segment: HasFile, steps: Steps[Result]) -> Result:
+def run_blocking[Result](segment: HasFile, steps: Steps[Result]) -> Result:
     """Return the result of a read, and block if the disk is needed."""
     try:
         wanted = next(steps)
@@ -68,7 +67,7 @@ def run_blocking(segment: HasFile, steps: Steps[Result]) -> Result:
         return result
 
 
-async def run_cold(segment: HasFile, steps: Steps[Result]) -> Result:
+async def run_cold[Result](segment: HasFile, steps: Steps[Result]) -> Result:
     """Return the result of a read, off the event loop if the disk is needed.
 
     Raises StorageError, also if the file has lost its end.

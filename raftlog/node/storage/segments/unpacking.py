@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.base.config.topic import TopicConfig
 from raftlog.base.environment import Buffer
@@ -19,7 +19,6 @@ from raftlog.node.core.log.intake import DECOMPRESSED_TO_MESSAGE_MAX, STORED_CON
 
 ON_LOOP_BYTES_MAX: Final = 16 * 1024  # Decompressed. Its records are looked at in 2 ms at most.
 
-Result = TypeVar("Result")
 
 # A pool with one thread keeps only one large batch in memory, however many clients ask. It is
 # separate from the default pool, so that no fsync waits for a decompression.
@@ -40,11 +39,11 @@ def small_content(header: BatchHeader, batch: Buffer) -> bytes | None:
         return None
     try:
         return content_of(header, batch, size_bytes_max=ON_LOOP_BYTES_MAX)
-    except (CorruptMessage, MessageTooLarge):
+    except CorruptMessage, MessageTooLarge:
         return None
 
 
-async def unpack(
+async def unpack[Result](
     header: BatchHeader, batch: Buffer, config: TopicConfig, look: Callable[[bytes], Result]
 ) -> Result:
     """Return the result of calling `look` with the decompressed records of a batch.

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
 from zlib import crc32
 
 import msgspec
-
-Content = TypeVar("Content", bound=msgspec.Struct)
 
 
 def encode(content: msgspec.Struct) -> bytes:
@@ -15,7 +12,7 @@ def encode(content: msgspec.Struct) -> bytes:
     return b"%s\n%08x\n" % (line, crc32(line))
 
 
-def decode(stored: bytes, kind: type[Content]) -> Content:
+def decode[Content: msgspec.Struct](stored: bytes, kind: type[Content]) -> Content:
     """Return the content of a file. Raises ValueError if it is damaged, or has another version."""
     line, _, checksum = stored.partition(b"\n")
     if checksum != b"%08x\n" % crc32(line):

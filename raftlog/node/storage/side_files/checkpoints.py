@@ -19,7 +19,7 @@ from contextlib import closing, contextmanager
 from functools import lru_cache
 from itertools import repeat
 from types import MappingProxyType
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftlog.base.environment import Buffer, Files
 from raftlog.base.errors import StorageError
@@ -69,7 +69,6 @@ TAGS_KEPT_MAX: Final = 50_000
 NO_TAGS: Final[Mapping[TopicPartition, str]] = MappingProxyType({})
 OF_ANOTHER_TOPIC: Final = "it was written for another topic with the same name"
 
-Content = TypeVar("Content")
 
 logger = logging.getLogger(__name__)
 
@@ -81,7 +80,7 @@ class RebuiltFile(NamedTuple):
     reason: str
 
 
-def read(files: Files, path: str, parse: Callable[[str], Content]) -> Content:
+def read[Content](files: Files, path: str, parse: Callable[[str], Content]) -> Content:
     """Return the parsed content of a file. Raises StorageError, which names the path."""
     try:
         return parse(files.read(path).decode())
@@ -410,7 +409,7 @@ def broker_epoch_in(mark: bytes) -> BrokerEpoch:
     """Return the broker epoch in a clean shutdown file, or -1 if it has none, as in Kafka 3."""
     try:
         return int(json.loads(mark)["brokerEpoch"])
-    except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+    except ValueError, KeyError, TypeError, OverflowError, RecursionError:
         return NO_BROKER_EPOCH
 
 

@@ -61,7 +61,7 @@ def _require_object(content: bytes) -> None:
         raise ValueError("it is empty")
     try:
         is_object = isinstance(json.loads(content.decode()), dict)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         is_object = False
     if not is_object:
         raise ValueError("it is not valid JSON")

@@ -11,7 +11,7 @@ all that. It is only a hint: without it, producers are kept for one more expirat
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping, Sequence
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -35,7 +35,7 @@ class Mark(NamedTuple):
     time_ms: int
 
 
-LogKey: TypeAlias = tuple[TopicId, int]  # The id of a topic, and a partition.
+type LogKey = tuple[TopicId, int]  # The id of a topic, and a partition.
 _LINE: Final = msgspec.json.Decoder(tuple[TopicId, int, list[Mark]])
 
 

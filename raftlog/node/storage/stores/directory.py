@@ -18,7 +18,7 @@ import sys
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final
 
 from raftlog.base.environment import Buffer, StoredObject
 from raftlog.base.errors import ObjectMissing, ObjectUnreadable, StoreError, StoreFull
@@ -53,8 +53,6 @@ _BAD_BLOCK: Final = (errno.EIO, errno.EBADMSG)  # The second is a wrong checksum
 _LONG_NAME: Final = re.compile(r"(?<![^/])[^/]{200}(?=[^/]{56})")
 _SPLIT_NAME: Final = re.compile(r"(?<![^/])([^/]{200})\+/")
 
-_Result = TypeVar("_Result")
-
 
 class DirectoryStore:
     """An `environment.ObjectStore` in a directory, which must exist.
@@ -69,7 +67,7 @@ class DirectoryStore:
         # When abandoned drafts are next looked for, by the clock of the event loop.
         self._tidy_s = 0.0
 
-    async def _run(self, key: str, action: Callable[[], _Result]) -> _Result:
+    async def _run[Result](self, key: str, action: Callable[[], Result]) -> Result:
         """Run `action` in a thread, and translate its errors into StoreError."""
         try:
             return await self._threads.run(partial(self._in_root, action))
@@ -89,7 +87,7 @@ class DirectoryStore:
                 f"of this process: {fix}"
             ) from None
 
-    def _in_root(self, action: Callable[[], _Result]) -> _Result:
+    def _in_root[Result](self, action: Callable[[], Result]) -> Result:
         """Run `action`, and then raise StoreError if the root is gone.
 
         Otherwise an unmounted drive would look like an archive without objects.
@@ -99,7 +97,7 @@ class DirectoryStore:
         finally:
             try:
                 os.stat(os.path.join(self._root, ""))
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 raise StoreError(
                     f"the directory {self._name} does not exist; if it is on a drive, mount that"
                 ) from None
@@ -128,18 +126,18 @@ class DirectoryStore:
     async def create(self, key: str, content: Buffer) -> bool:
         return await self._write(key, _one(content), replaces=False)
 
-    async def _read(self, key: str, read: Callable[[BinaryIO, int], _Result]) -> _Result:
+    async def _read[Result](self, key: str, read: Callable[[BinaryIO, int], Result]) -> Result:
         """Call `read` with the open file and its size.
 
         Even `size` opens the file: that makes a network drive ask its server instead of its cache.
         """
 
-        def open_and_read() -> _Result:
+        def open_and_read() -> Result:
             try:
                 path = self._root / _path_of(checked_key(key))
                 with patiently(lambda: open(path, "rb", opener=open_file)) as file:
                     return read(file, os.fstat(file.fileno()).st_size)
-            except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+            except FileNotFoundError, NotADirectoryError, IsADirectoryError:
                 raise ObjectMissing(
                     f"{os.path.join(self._name, _path_of(key))} is missing"
                 ) from None

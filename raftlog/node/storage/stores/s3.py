@@ -18,7 +18,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, I
 from datetime import timedelta
 from functools import cached_property, partial
 from itertools import zip_longest
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import obstore
 from obstore.exceptions import BaseError
@@ -85,7 +85,6 @@ _CAUSES: Final = {
 }
 
 logger = logging.getLogger(__name__)
-_Result = TypeVar("_Result")
 _environment_lock: Final = threading.Lock()
 
 
@@ -143,13 +142,15 @@ class S3Store:
             usual=client(silence_s_max=SILENCE_S_MAX), patient=client(silence_s_max=REQUEST_S_MAX)
         )
 
-    async def _ask(self, key: str, request: Awaitable[_Result]) -> _Result:
+    async def _ask[Result](self, key: str, request: Awaitable[Result]) -> Result:
         try:
             return await request
         except (BaseError, OSError, ValueError) as error:
             raise self._error(key, str(error)) from None
 
-    async def _ask_repeatedly(self, key: str, send: Callable[[], Awaitable[_Result]]) -> _Result:
+    async def _ask_repeatedly[Result](
+        self, key: str, send: Callable[[], Awaitable[Result]]
+    ) -> Result:
         """Like `_ask`, for a request that does no harm if the server carries it out twice."""
         return await _repeated(lambda: self._ask(key, send()))
 
@@ -450,7 +451,7 @@ class S3Store:
             upload.cancel()
 
 
-async def _repeated(ask: Callable[[], Awaitable[_Result]]) -> _Result:
+async def _repeated[Result](ask: Callable[[], Awaitable[Result]]) -> Result:
     """Ask again if the connection ends without a response, or if the server asks for that.
 
     A server may close a connection just as the next request is sent, as MinIO does after a 412.
@@ -547,7 +548,7 @@ def _client(
                 client_options=options,
                 retry_config=retries,
             )
-    except (BaseError, ValueError):
+    except BaseError, ValueError:
         fix = (
             "check that archive.s3.ca.location has certificates as PEM"
             if "root_certificate" in options

@@ -11,13 +11,11 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 THREADS_MAX: Final = 16
 WAITING_MAX: Final = 1000  # Calls that no thread has begun.
 CALL_S_MAX: Final = 120
-
-_Result = TypeVar("_Result")
 
 
 class Threads:
@@ -31,7 +29,7 @@ class Threads:
         self._idle = threading.Semaphore(0)
         self._count = 0
 
-    async def run(self, action: Callable[[], _Result]) -> _Result:
+    async def run[Result](self, action: Callable[[], Result]) -> Result:
         """Return the result of `action`.
 
         Raises OSError if the drive does not answer. The action may then still happen.
@@ -44,9 +42,9 @@ class Threads:
         except TimeoutError:
             raise OSError(errno.ETIMEDOUT, "the drive did not answer in time") from None
 
-    def begin(self, action: Callable[[], _Result]) -> Future[_Result]:
+    def begin[Result](self, action: Callable[[], Result]) -> Future[Result]:
         """Queue `action` without waiting for it, and start a thread if none is idle."""
-        future: Future[_Result] = Future()
+        future: Future[Result] = Future()
         self._calls.put((future, action))
         if not self._idle.acquire(blocking=False) and self._count < THREADS_MAX:
             self._count += 1

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TypeAlias
 
 from raftlog.base.ids import Offset, TopicPartition
 from raftlog.clients.admin.queries.offsets import LATEST, known_offsets
@@ -15,7 +14,7 @@ from raftlog.pipelines.pipeline.group_verdict import planned_pause_s
 from raftlog.pipelines.pipeline.owners import Pipeline
 
 # The timestamp of the next record at each position. It is kept, so each record is fetched once.
-NextTimes: TypeAlias = dict[tuple[TopicPartition, Offset], int]
+type NextTimes = dict[tuple[TopicPartition, Offset], int]
 
 
 def planned_pauses_s(pipeline: Pipeline, groups: Sequence[str]) -> dict[str, float]:

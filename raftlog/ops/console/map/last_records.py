@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.offsets import MAX_TIMESTAMP, OffsetAt, list_offsets
@@ -14,7 +14,7 @@ from raftlog.clients.client.errors import ClientError
 ASKED_MAX: Final = 100  # The broker reads a batch of each partition. Later surveys do the rest.
 
 # The newest timestamp of a partition with a certain end, or -1 if it has no records.
-Times: TypeAlias = dict[tuple[TopicPartition, int], int]
+type Times = dict[tuple[TopicPartition, int], int]
 
 
 def last_record_times(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.group_lag import summaries_with_lag
@@ -29,10 +29,10 @@ FRESH_S: Final = 2.0
 SAMPLES_MAX: Final = 10  # A rate spans several surveys, because readers commit in bursts.
 
 # The offsets of each subject. Subjects are named as in findings: `topic orders`, `group billing`.
-Offsets: TypeAlias = dict[str, dict[TopicPartition, int]]
-Samples: TypeAlias = deque[tuple[float, Offsets]]
+type Offsets = dict[str, dict[TopicPartition, int]]
+type Samples = deque[tuple[float, Offsets]]
 # When a group was first seen to lag at an offset.
-Waits: TypeAlias = dict[tuple[str, TopicPartition, int], float]
+type Waits = dict[tuple[str, TopicPartition, int], float]
 
 
 class Survey(NamedTuple):

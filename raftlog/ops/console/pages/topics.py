@@ -60,7 +60,7 @@ async def topics(request: Request) -> Response:
     cluster = cluster_of(request)
     sizes = await sizes_of_topics(cluster) or {}
     damaged = await damaged_counts(cluster)
-    rows = [
+    rows: list[dict[str, Any]] = [
         vars(topic) | {"size_bytes": sizes.get(topic.name), "damaged": damaged.get(topic.name, 0)}
         for topic in await rows_of(cluster)
     ]

@@ -111,7 +111,7 @@ def hanging_place(fields: Mapping[str, str]) -> tuple[TopicPartition, int]:
     try:
         partition = parse_partition(fields.get("partition", ""), "the partition")
         return partition, int(fields.get("offset", ""))
-    except (ClientError, ValueError):
+    except ClientError, ValueError:
         raise InvalidArgument("the form does not say which transaction to abort") from None
 
 

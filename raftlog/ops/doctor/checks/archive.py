@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import REMOTE_METADATA_TOPIC
@@ -26,7 +26,7 @@ from ..facts import Facts
 from ..findings import Finding, Fix, Level, listed, some, verb
 from .disks import URGENT_S, disks_of
 
-Reports: TypeAlias = Mapping[int, ArchiveReport]
+type Reports = Mapping[int, ArchiveReport]
 
 FORESEEN_S_MAX: Final = 30 * 86_400  # A disk that lasts longer is no finding.
 MANUAL: Final = Fix("raftlog docs backup", "has the details")

@@ -191,7 +191,7 @@ def _replace(path: Path, places: Mapping[str, str]) -> None:
     """
     try:
         settings = properties.read_properties(path)
-    except (FileNotFoundError, NotText):
+    except FileNotFoundError, NotText:
         return
     except ValueError:  # The file is the user's, for example one for JAAS.
         text = properties.read_text(path)

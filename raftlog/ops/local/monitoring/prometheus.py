@@ -121,7 +121,7 @@ def written_as(path: Path) -> Path | None:
     """
     try:
         first, _, _ = path.read_text(encoding="utf-8").partition("\n")
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return None
     return Path(first.removeprefix(HEADING)) if first.startswith(HEADING) else None
 

@@ -70,7 +70,7 @@ def remember_node(directory: Path) -> None:
 def _noted() -> list[Path]:
     try:
         return [Path(place) for place in json.loads(profiles_file().with_name(FILE).read_bytes())]
-    except (OSError, ValueError, TypeError, ClientError):
+    except OSError, ValueError, TypeError, ClientError:
         return []
 
 

@@ -96,7 +96,7 @@ class Authority:
 
         try:
             x509.load_pem_x509_certificate(pem).verify_directly_issued_by(self._certificate)
-        except (ValueError, TypeError, InvalidSignature):
+        except ValueError, TypeError, InvalidSignature:
             return False
         return True
 
@@ -201,6 +201,6 @@ def hosts_in(pem: bytes) -> list[str]:
             .extensions.get_extension_for_class(x509.SubjectAlternativeName)
             .value
         )
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return []
     return [str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)]

@@ -186,7 +186,7 @@ def last_services_of(directory: Path) -> dict[str, str] | None:
     """Return the side services of the last start that became ready. None if they are unknown."""
     try:
         found = json.loads((directory / SERVICES_FILE).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return found if isinstance(found, dict) else None
 
@@ -195,5 +195,5 @@ def _last_process(directory: Path) -> int | None:
     """Return the id of the last process that has locked the directory."""
     try:
         return int((directory / LOCK_FILE).read_text(encoding="ascii"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None

@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from raftlog.clients.client.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.pipelines.jobs.runtime.failures import explained
 
-Connection: TypeAlias = psycopg.Connection[Any]
+type Connection = psycopg.Connection[Any]
 
 # A URL may override these. Without keepalives, a vanished server is noticed only after hours.
 DEFAULTS: Final = {

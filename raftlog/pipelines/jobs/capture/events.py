@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from copy import copy
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -25,8 +25,8 @@ from .encodings import Encodings, Envelope, Source
 from .pgoutput import Fields, Lsn, Row, parse_row_change
 from .state import TableState
 
-Headers: TypeAlias = list[tuple[str, bytes | None]]
-Record: TypeAlias = tuple[bytes | None, bytes | None, Headers | None]  # Key, value, headers.
+type Headers = list[tuple[str, bytes | None]]
+type Record = tuple[bytes | None, bytes | None, Headers | None]  # Key, value, headers.
 
 # A batch is held twice, here and in the producer. This limit bounds the memory of a capture.
 BATCH_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -242,7 +242,7 @@ class TableEvents:
             text = texts[column]
             try:
                 after[field] = text if convert is None or text is None else convert(text)
-            except (ValueError, IndexError):
+            except ValueError, IndexError:
                 return False
         key, old_value, headers = gap.records[gap.place]
         value = self._encoding.value(gap.envelope)

@@ -69,7 +69,7 @@ class LargeValues:
         try:
             if table is not None:
                 rows = self._current_rows(table, _present_names(events, table), set(keys))
-        except (errors.LockNotAvailable, errors.UndefinedColumn):
+        except errors.LockNotAvailable, errors.UndefinedColumn:
             self._tables.note_unfilled(events.table.name, keys)
             return
         except psycopg.Error as error:

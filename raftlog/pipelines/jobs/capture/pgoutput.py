@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from raftlog.clients.records.captured.values import Convert
 
-Lsn: TypeAlias = int
-Row: TypeAlias = dict[str, Any]
+type Lsn = int
+type Row = dict[str, Any]
 # For each column: its field in a row, or None to leave it out, and the conversion of its text.
-Fields: TypeAlias = Sequence[tuple[str | None, Convert | None]]
+type Fields = Sequence[tuple[str | None, Convert | None]]
 
 KEEPALIVE: Final = ord("k")
 BEGIN, COMMIT, RELATION, INSERT, UPDATE, DELETE, TRUNCATE = b"BCRIUDT"

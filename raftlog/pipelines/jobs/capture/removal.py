@@ -86,7 +86,7 @@ def _mark_definitions(brokers: Brokers, name: str) -> list[str]:
     """Tell readers that the topics of the capture get no more changes. Return notes."""
     try:
         state = read_state(brokers, name)
-    except (PossibleLoss, NotAuthorized):  # --keep-slot also removes a state that can't be read.
+    except PossibleLoss, NotAuthorized:  # --keep-slot also removes a state that can't be read.
         return []
     if state.identity is None:
         return []

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from .catalog import Table
 from .column_names import numbers_by_name
@@ -12,7 +12,7 @@ from .state import Shape, TableState
 # The OIDs of smallint, integer and bigint, as pairs of a type and a wider one.
 WIDENINGS: Final = frozenset({(21, 23), (21, 20), (23, 20)})
 
-AreAlike: TypeAlias = Callable[[int, int], bool]  # See `Types.are_alike`.
+type AreAlike = Callable[[int, int], bool]  # See `Types.are_alike`.
 
 
 class SilentChange(NamedTuple):

@@ -341,7 +341,7 @@ def decode_state(topic: TopicName, values: Mapping[bytes, bytes]) -> State:
             raise Obstacle(f"{topic} has version {version}, and needs a newer raftlog")
         for key, value in values.items():
             _decode_into(state, key.decode(errors="replace"), value)
-    except (msgspec.DecodeError, KeyError, RecursionError, UnicodeError):
+    except msgspec.DecodeError, KeyError, RecursionError, UnicodeError:
         raise Obstacle(
             f"the record with the key {key.decode(errors='replace')} in {topic} is missing, or was "
             "not written by a capture; delete that topic, and then continue with --accept-loss"

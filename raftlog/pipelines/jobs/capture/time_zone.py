@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from psycopg.errors import InvalidParameterValue
 
@@ -11,7 +11,7 @@ from raftlog.clients.records.captured.time_zones import name_for
 
 from .connections import Connection
 
-OpenSession: TypeAlias = Callable[[], Connection]
+type OpenSession = Callable[[], Connection]
 
 # The setting of ALTER DATABASE wins over that of ALTER ROLE ALL.
 DATABASE_QUERY: Final = """

@@ -53,7 +53,7 @@ def outline_of(value: bytes | None) -> Outline | None:
         return None
     try:
         fields = msgspec.json.decode(value, type=dict[str, Any])
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
     names = sorted(filter(KIND_FIELD.fullmatch, fields))
     kind = tuple(str(fields[name]) for name in names if isinstance(fields[name], str | int))

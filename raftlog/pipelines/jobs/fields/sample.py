@@ -5,7 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator, Mapping
 from contextlib import closing
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyarrow as pa
 
@@ -16,7 +16,7 @@ from raftlog.pipelines.tables.scan import Offsets, Scanner
 
 from .rule import Outline, Seen, outline_of
 
-Runs: TypeAlias = dict[tuple[int, range], list[Seen]]  # By their partition and offsets.
+type Runs = dict[tuple[int, range], list[Seen]]  # By their partition and offsets.
 
 RUN_OFFSETS_MIN: Final = 64
 RUN_OFFSETS_MAX: Final = 512

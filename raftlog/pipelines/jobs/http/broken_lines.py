@@ -84,6 +84,6 @@ def _is_whole(line: bytes) -> bool:
         return LONG_LINE_START.match(line) is not None
     try:
         PARSER.decode(line.decode("latin-1"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True

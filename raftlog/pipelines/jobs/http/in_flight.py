@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from raftlog.base.slices import SLICE_MS
 
 from .refusals import Refusal, too_large
 from .request import Steps
-
-T = TypeVar("T")
 
 BYTES_MAX: Final = 64 * 2**20
 # Large requests leave a part of that free for the small ones.
@@ -102,7 +100,7 @@ class Ticket:
             self._release()
             self._task.cancel()
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run[T](self, steps: Steps[T]) -> T:
         """Let other requests run between steps. Only one at a time does long work.
 
         That bounds the memory of half-split bodies, and the delay of small requests.

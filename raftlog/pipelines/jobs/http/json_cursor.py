@@ -164,7 +164,7 @@ class JsonCursor:
             start = 0
         try:
             _, end = self._parser.raw_decode(self._window, start)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             self._work += len(self._window) - start
             return False
         self._work += end - start

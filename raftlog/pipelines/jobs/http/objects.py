@@ -94,7 +94,7 @@ def _is_object(value: bytes) -> Steps[bool]:
         yield from cursor.skip()
         cursor.expect_end()
         yield from check_utf_8(value)
-    except (NotJson, UnicodeError):
+    except NotJson, UnicodeError:
         return False
     return True
 

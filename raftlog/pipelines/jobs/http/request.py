@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Generator, Mapping
-from typing import Final, TypeAlias, TypeVar
+from typing import Final
 from urllib.parse import parse_qsl
 
-T = TypeVar("T")
 # Work that yields about once a millisecond, so that other requests can run. It returns a T.
-Steps: TypeAlias = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 STEP_BYTES: Final = 256 * 1024  # One step unpacks, decodes or hashes this much.
 LINES_TYPE: Final = re.compile(r"application/(x-)?(ndjson|jsonl|json-?lines)")

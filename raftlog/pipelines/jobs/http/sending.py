@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.codes import Code
 from raftlog.base.text.spelling import as_option
@@ -20,7 +20,7 @@ LIMIT_S: Final = 6.25  # A call may end a second late, which is still before its
 PART_RECORDS_MAX: Final = 5000
 PART_BYTES: Final = 2 * 2**20
 
-Places: TypeAlias = list[tuple[int | None, int | None]]  # The partition and offset of each record.
+type Places = list[tuple[int | None, int | None]]  # The partition and offset of each record.
 
 
 class Sender:

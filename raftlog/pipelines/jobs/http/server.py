@@ -123,7 +123,7 @@ def _end_of(file: Path | None) -> float:
     settings = SecuritySettings(ssl_keystore_location=str(file), ssl_keystore_type="PEM")
     try:
         return ssl.cert_time_to_seconds(OwnCertificate(settings).fields()["notAfter"])
-    except (ConfigError, OSError, KeyError):
+    except ConfigError, OSError, KeyError:
         return math.inf
 
 

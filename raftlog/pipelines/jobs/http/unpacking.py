@@ -8,14 +8,14 @@ import json
 import re
 import zlib
 from collections.abc import Callable, Iterator
-from typing import Final, TypeAlias
+from typing import Final
 
 from .options import BODY_BYTES_MAX
 from .refusals import Refusal, bad_body, too_large
 from .request import STEP_BYTES, Request, Steps
 
 # Counts additional bytes of a request against the limit of memory. It may raise Refusal.
-Reserve: TypeAlias = Callable[[int], None]
+type Reserve = Callable[[int], None]
 
 PACKED_STEP_BYTES: Final = 16 * 1024
 GZIP_WINDOW: Final = 16 + zlib.MAX_WBITS
@@ -59,7 +59,7 @@ def unpacked(request: Request, body: bytes, reserve: Reserve) -> Steps[bytes]:
         )
     try:
         return (yield from _joined(_inflated(body, window), reserve))
-    except (zlib.error, EOFError):
+    except zlib.error, EOFError:
         raise bad_body(
             f"the body is not complete and valid {encoding}; "
             "if it is not compressed, leave out Content-Encoding"

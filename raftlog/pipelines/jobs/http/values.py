@@ -101,7 +101,7 @@ def common_json_values(text: bytes, *, is_strict: bool) -> list[bytes] | None:
             for value in values:
                 if not value.startswith(b"{"):
                     return None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     # Only the cursor can measure the depth. Counting brackets gives an upper bound.
     deep_bytes_min = 2 * DEPTH_MAX
@@ -138,7 +138,7 @@ def key_in(value: bytes, path: str) -> Steps[bytes | None]:
             document = yield from _pruned(JsonCursor(value), path)
         found = field_of(document, path)
         return None if found is MISSING or found is None else exact_json.text_of(found).encode()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -16,7 +16,7 @@ import math
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.ids import MIRROR_MARK, GroupId, TopicName, TopicPartition
 from raftlog.clients.admin.group_results import GroupSummary
@@ -48,7 +48,7 @@ REFRESH_S: Final = 3600.0
 LATE_S: Final = 10.0  # A warning names the topics for which a moment has waited this long.
 MAY_BE_HIDDEN: Final = "the source shows this user only the groups on which it has Describe"
 
-Commits: TypeAlias = Mapping[TopicPartition, Commit]
+type Commits = Mapping[TopicPartition, Commit]
 
 
 class Groups(NamedTuple):

@@ -324,7 +324,7 @@ class Mirror:
                         ended.set()
                 elif time.monotonic() - self._observed_s > OBSERVE_S_MAX:
                     self._observe_all()
-            except (PossibleLoss, Fenced):
+            except PossibleLoss, Fenced:
                 raise
             except ClientError as error:
                 due_s = min(due_s, time.monotonic() + OBSERVE_S_MAX)

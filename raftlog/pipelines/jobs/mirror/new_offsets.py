@@ -413,7 +413,7 @@ def _noting(errors: dict[TopicName, ClientError], name: TopicName) -> Iterator[N
     """Store a topic's first error in `errors`. Fenced and Unreachable are raised."""
     try:
         yield
-    except (Fenced, Unreachable):
+    except Fenced, Unreachable:
         raise
     except ClientError as error:
         errors.setdefault(name, error)

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.ids import GAPS_TOPIC_PREFIX, MIRROR_STOP_CONFIG, TopicName
 from raftlog.base.protocol.acls import WILDCARD, Operation, ResourceType
@@ -37,7 +37,7 @@ RETRY_S: Final = 60.0
 FAIL_OVER: Final = "If the source has lost its data, fail over: `raftlog docs standby-site`"
 
 # Runs a mirror from a cluster into itself. Raises ClientError.
-Copy: TypeAlias = Callable[[Session, MirrorOptions], object]
+type Copy = Callable[[Session, MirrorOptions], object]
 
 
 def is_side_topic(name: TopicName, others: Collection[TopicName]) -> bool:

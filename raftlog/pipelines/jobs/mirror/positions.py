@@ -11,7 +11,7 @@ import json
 import re
 import time
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.ids import (
     MIRROR_POSITIONS_PREFIX,
@@ -31,8 +31,6 @@ from raftlog.pipelines.jobs.runtime.work import Obstacle, PossibleLoss
 from .source import Bounds, bounds_in, name_open_transaction, topic_configs
 from .target import LastRecord, Position
 from .target_topics import create_topic, existing_topics
-
-T = TypeVar("T")
 
 VERSION: Final = 1
 # Each transaction adds positions and a marker. These configs keep the topic quick to read.
@@ -130,7 +128,7 @@ class StoredPositions:
 
         return self._decode(f"{copy}/{partition}", parse) or Position()
 
-    def _decode(self, key: str, parse: Callable[[TopicIds, Any], T]) -> T | None:
+    def _decode[T](self, key: str, parse: Callable[[TopicIds, Any], T]) -> T | None:
         if (value := self.values.get(key.encode())) is None:
             return None
         try:
@@ -138,7 +136,7 @@ class StoredPositions:
             if fields["version"] == VERSION:
                 return parse(TopicIds(fields["source_topic_id"], fields["target_topic_id"]), fields)
             problem = f"has version {fields['version']}, so it needs a newer release of raftlog"
-        except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+        except ValueError, KeyError, TypeError, OverflowError, RecursionError:
             problem = "was not written by a mirror"
         raise Obstacle(f"the record with the key {key} in {self.topic} {problem}")
 

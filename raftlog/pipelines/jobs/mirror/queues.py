@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.ids import GroupId, Offset, TopicPartition
 from raftlog.base.text.display import counted
@@ -46,7 +46,7 @@ SETTINGS_RIGHTS: Final = (
     "that needs DescribeConfigs on the group in both clusters, and AlterConfigs on the target"
 )
 
-Positions: TypeAlias = Mapping[TopicPartition, ShareOffset]
+type Positions = Mapping[TopicPartition, ShareOffset]
 
 
 class Queues(NamedTuple):

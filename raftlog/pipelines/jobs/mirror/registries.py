@@ -112,7 +112,7 @@ class ServerRegistry:
         try:
             everything = self._listed(**DELETED)
             living = self._listed()
-        except (Unreachable, Failing):
+        except Unreachable, Failing:
             raise
         except ClientError:  # Not every registry has this list.
             everything = living = {}

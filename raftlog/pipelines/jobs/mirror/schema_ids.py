@@ -294,7 +294,7 @@ class SchemaIdCheck:
             return is_same(self._target.registry, own, other)
         except Unreachable:
             raise
-        except (ClientError, RaftlogError):  # The extra or a right is missing, as for --schemas.
+        except ClientError, RaftlogError:  # The extra or a right is missing, as for --schemas.
             return False
         finally:
             self._target.registry.rest()
@@ -312,7 +312,7 @@ class SchemaIdCheck:
         if key not in self._formats:
             try:
                 self._formats[key] = format_of(self._source.ids.whole(schema))
-            except (ValueError, ImportError, ClientError, RaftlogError):
+            except ValueError, ImportError, ClientError, RaftlogError:
                 self._formats[key] = None
         try:
             if (found := self._formats[key]) is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.base.config.successors import TIME_DIFFERENCE, TIME_LIMITS, with_successors
 from raftlog.base.ids import (
@@ -48,7 +48,6 @@ from .losses import Stop
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
 
-T = TypeVar("T")
 
 # These configs say what happens to records. The target gets their values even if they are defaults
 # of the source's brokers: its own defaults could delete records that the source keeps.
@@ -269,7 +268,7 @@ def name_open_transaction(brokers: Brokers, key: TopicPartition) -> str:
     return f"the transaction of {owner or f'producer {oldest.producer_id}'}"
 
 
-def or_raise(outcome: T | ClientError) -> T:
+def or_raise[T](outcome: T | ClientError) -> T:
     """Return the result for one topic or partition, or raise its error."""
     if isinstance(outcome, ClientError):
         raise outcome

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol, TypeAlias
+from typing import Final, NamedTuple, Protocol
 
 from raftlog.base.ids import Offset, TopicName, TopicPartition
 from raftlog.base.protocol.batches import BatchHeader
@@ -16,7 +16,7 @@ from raftlog.pipelines.jobs.runtime.work import PossibleLoss
 from .losses import Stop
 from .source import SourceTopic
 
-Batch: TypeAlias = tuple[BatchHeader, bytes | memoryview]
+type Batch = tuple[BatchHeader, bytes | memoryview]
 
 NO_TOPIC_IDS: Final = "a mirror needs Kafka 2.8 or later as its target, with topic ids"
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.base.ids import Offset, TopicName, TopicPartition
 from raftlog.clients.client.errors import ClientError, Transient
@@ -36,7 +36,7 @@ CLOCK_SKEW_MS_MAX: Final = 60_000  # Between the machines that run a mirror in t
 LONG_AGO_MS: Final = 1
 
 # For each mirrored partition of the source: its partition on the target, and the end there.
-Ends: TypeAlias = Mapping[TopicPartition, tuple[TopicPartition, Offset]]
+type Ends = Mapping[TopicPartition, tuple[TopicPartition, Offset]]
 
 
 def wall_ms() -> int:

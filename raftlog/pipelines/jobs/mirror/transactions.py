@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicName
@@ -34,7 +34,7 @@ from .target_topics import existing_topics
 RECORD_BYTES_MIN: Final = 16  # The assumed overhead of each record and each header.
 
 # The claim and the positions of a copy from before its source or its target has moved.
-Inherited: TypeAlias = tuple[Claim, dict[int, Position]]
+type Inherited = tuple[Claim, dict[int, Position]]
 
 
 class Destination(NamedTuple):

@@ -65,7 +65,7 @@ def _missing_topics(text: str, topics: Sequence[str]) -> list[str]:
     try:
         with duckdb.connect() as database:
             tables = tables_in(database, text, topics, is_confined=False)
-    except (duckdb.Error, ClientError):
+    except duckdb.Error, ClientError:
         return []
     maps = (node["cte_map"]["map"] for node in tables.nodes if "cte_map" in node)
     defined = {entry["key"].lower() for entries in maps for entry in entries}

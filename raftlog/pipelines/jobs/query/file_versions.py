@@ -6,7 +6,7 @@ import glob
 import os
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.pipelines.tables.sql.files import FileReference
 from raftlog.pipelines.tables.sql.text import tokens_of
@@ -14,7 +14,7 @@ from raftlog.pipelines.tables.sql.text import tokens_of
 QUIET_S: Final = 1.0  # A file counts as complete if it stays the same for this long.
 SHORT_QUIET_S: Final = 0.1  # This is enough for one that is written again and again.
 
-Versions: TypeAlias = dict[str, tuple[int, int, int]]
+type Versions = dict[str, tuple[int, int, int]]
 
 
 def versions_of(files: Iterable[FileReference]) -> Versions:

@@ -139,8 +139,8 @@ class _Select:
 
     def expression_of(self, name: str) -> Node | None:
         """Return the expression of the result's first column with this name, if it is certain."""
-        item: Node
-        for item in self._root["select_list"]:
+        items: list[Node] = self._root["select_list"]
+        for item in items:
             if item["class"] != "STAR":
                 if (item["alias"] or item.get("column_names", [""])[-1]).lower() == name:
                     return item

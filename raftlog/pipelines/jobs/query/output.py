@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.pipelines.pipeline.positions import Retention
 from raftlog.pipelines.pipeline.problems import Problem
@@ -26,9 +26,9 @@ INCOMPLETE: Final = (
     "the target gets them in parts. To avoid that, raise the brokers' transaction.max.timeout.ms"
 )
 
-Reasons: TypeAlias = dict[tuple[int, int], str]  # Why records are bad, by partition and offset.
+type Reasons = dict[tuple[int, int], str]  # Why records are bad, by partition and offset.
 # The first offset of a window's records in each partition. Retention deletes these first.
-Firsts: TypeAlias = Mapping[int, int]
+type Firsts = Mapping[int, int]
 
 
 class BadRecord(NamedTuple):

@@ -509,7 +509,9 @@ class Query:
                 if may_reorder(plan):
                     self._keep_order(columns, result.columns)
             # The limit keeps it from running. Without records, `1 // count(*)` would fail.
-            kinds = map(with_json, result.limit(0).to_arrow_table().schema.types, result.types)
+            kinds = map(
+                with_json, result.limit(0).to_arrow_table().schema.types, result.types, strict=True
+            )
             names = distinct(map(sql_text.as_written, self._with_surplus(result.columns, columns)))
             for name in self._stored:  # The steps above have put empty tables in their places.
                 self._register_stored(name)
@@ -550,7 +552,7 @@ class Query:
             names = [sql_text.as_written(name).lower() for name in database.sql(self._text).columns]
             plans = dict(database.sql(f"explain (format json) {self._text}").fetchall())
             refuse_null_words(plans["logical_opt"])
-        except (duckdb.Error, InvalidArgument):
+        except duckdb.Error, InvalidArgument:
             return None
         finally:
             database.execute("reset disabled_optimizers")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -23,7 +23,7 @@ ENCODING_HEADERS: Final = ("raftlog.", header_of("key"), header_of("value"))
 NULL_KEY: Final = rb"\N"  # A compacted topic needs a key, also for a total and for the null group.
 EARLIEST_TIME: Final = pa.scalar(1000, TIMESTAMP_TYPE)  # librdkafka can't send an earlier one.
 
-KeysAndValues: TypeAlias = tuple[list[bytes], list[bytes | None]]
+type KeysAndValues = tuple[list[bytes], list[bytes | None]]
 
 
 class RowRecords:

@@ -45,7 +45,7 @@ class RowsAhead:
             count += len(raw)
             if len(unmatched) * ROW_BYTES < bytes_max:
                 columns = (raw[name].to_pylist() for name in ("key", "value", "timestamp_ms"))
-                unmatched.update(map(self._hash, *columns))
+                unmatched.update(map(self._hash, *columns, strict=True))
 
         # If compaction has removed an earlier row of a key, that is written again. The later rows
         # must then be repeated too, or the key would end with an old value.

@@ -86,7 +86,7 @@ class SetAside:
         """Count again if the user or retention has deleted records."""
         try:
             topic = self._client.find(self.topic)
-        except (NotFound, NotAuthorized):
+        except NotFound, NotAuthorized:
             self.exists = False
             self._count = 0
             self._last_reason = ""

@@ -10,7 +10,7 @@ import base64
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import msgspec
 import pyarrow as pa
@@ -35,7 +35,7 @@ TYPES_BYTES_MAX: Final = 3600  # Kafka takes 4,096 bytes of metadata with an off
 CAPTURED_ROWS: Final = ("before", "after")  # The fields of a captured table's events.
 
 
-Scales: TypeAlias = tuple[tuple[Place, int], ...]
+type Scales = tuple[tuple[Place, int], ...]
 
 
 class Form(NamedTuple):

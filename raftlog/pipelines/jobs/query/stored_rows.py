@@ -159,7 +159,7 @@ class StoredRows:
             return
         try:
             self.changes.append(cast_rows(rows, self.schema))
-        except (pa.ArrowException, ValueError):  # DuckDB does not return each type as it got it.
+        except pa.ArrowException, ValueError:  # DuckDB does not return each type as it got it.
             self.changes = None
 
     def _run(self, text: str, given: pa.Table | None = None) -> None:

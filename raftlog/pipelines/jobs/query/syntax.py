@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from raftlog.clients.client.errors import InvalidArgument
 from raftlog.pipelines.tables.query_uses import Node, select_lists
 from raftlog.pipelines.tables.sql.tree import expressions_in
 
-Nodes: TypeAlias = Sequence[Node]
+type Nodes = Sequence[Node]
 
 CLOCK_FUNCTIONS: Final = frozenset(
     {"now", "today", "ago", "transaction_timestamp", "get_current_time", "get_current_timestamp"}

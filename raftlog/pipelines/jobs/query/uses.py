@@ -36,7 +36,7 @@ class Uses:
 
     def _make_plan(self, kind: Type) -> Plan | None:
         names = distinct(kind.names, reserved=OF_RECORD)
-        fields = map(pa.Field.with_name, kind, names)
+        fields = map(pa.Field.with_name, kind, names, strict=True)
         return self._query.plan_with(pa.schema([*fields, *self._of_record]))
 
     def accepts(self, before: Type, kind: Type) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable, Iterator
 from itertools import zip_longest
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -25,7 +25,7 @@ from .grid import Grid
 WINDOWS_MAX: Final = 5000  # It knows the places of so many single windows, and of as many periods.
 GAP_OFFSETS_MAX: Final = 2000  # To read over such a gap is faster than another fetch.
 
-Places: TypeAlias = dict[int, list[range]]  # Offsets, by partition.
+type Places = dict[int, list[range]]  # Offsets, by partition.
 
 
 def by_window(times_ms: np.ndarray, grid: Grid) -> Iterator[tuple[int, np.ndarray]]:

@@ -11,7 +11,7 @@ import hashlib
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -20,9 +20,6 @@ from raftlog.pipelines.pipeline.positions import Loss, Reason
 from raftlog.pipelines.pipeline.questions import Question
 
 from .work import Decisions, PossibleLoss, PossiblyTruncated
-
-E = TypeVar("E", bound=PossibleLoss)
-K = TypeVar("K")
 
 ID: Final = re.compile(r"([0-9a-f]{16})-([0-9]{1,24})")
 NAMED_MAX: Final = 3  # A stop describes this many partitions, and counts the others.
@@ -50,7 +47,7 @@ def event_of(*facts: object) -> str:
     return hashlib.sha256(msgspec.json.encode(plain, order="sorted")).hexdigest()[:16]
 
 
-def incident_of(losses: Mapping[K, Loss], offsets: Mapping[K, int], *facts: object) -> Incident:
+def incident_of[K](losses: Mapping[K, Loss], offsets: Mapping[K, int], *facts: object) -> Incident:
     """Return one incident for the losses of all partitions of a reader that is at `offsets`."""
     # The exact reason is left out, because new records turn a short log into a replaced one.
     replaced = {key for key, loss in losses.items() if loss.reason is not Reason.DELETED}
@@ -96,7 +93,7 @@ class Consent:
         if not self.accepts(incident):
             raise self.with_id(incident, error)
 
-    def with_id(self, incident: Incident, error: E) -> E:
+    def with_id[E: PossibleLoss](self, incident: Incident, error: E) -> E:
         """Return the error, which now has the id that a request needs to get past it."""
         if self.decisions.job is None:
             return error

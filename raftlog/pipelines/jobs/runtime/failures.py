@@ -10,7 +10,7 @@ import errno
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from raftlog.base.codes import Code
 from raftlog.clients.client.errors import (
@@ -23,9 +23,6 @@ from raftlog.clients.client.errors import (
 )
 from raftlog.clients.client.session import Session
 from raftlog.pipelines.pipeline.problems import Cause, Problem
-
-E = TypeVar("E", bound=BaseException)
-K = TypeVar("K")
 
 CHAIN_LENGTH_MAX: Final = 20
 # A runner learns only the last line of a process that could not start. These words give the cause.
@@ -118,7 +115,7 @@ class _Clue(NamedTuple):
     figures: Mapping[str, int | str]
 
 
-def explained(error: E, code: Cause | None = None, /, **figures: int | str) -> E:
+def explained[E: BaseException](error: E, code: Cause | None = None, /, **figures: int | str) -> E:
     """Return the error, which now carries its cause, or figures for its fix, or both."""
     vars(error).setdefault("_clues", []).append(_Clue(code, figures))
     return error
@@ -216,5 +213,5 @@ def _database_cause(state: str | None, text: str) -> Cause | None:
     return SQL_STATES.get(state) or SQL_STATES.get(state[:2], Cause.ERROR)
 
 
-def _found_in(text: str, patterns: Mapping[K, str]) -> K | None:
+def _found_in[K](text: str, patterns: Mapping[K, str]) -> K | None:
     return next((code for code, each in patterns.items() if re.search(each, text.lower())), None)

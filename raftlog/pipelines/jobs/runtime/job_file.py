@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.text.decoding import NotText, read_text
 from raftlog.clients.client.errors import InvalidArgument, file_error
@@ -21,7 +21,7 @@ NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,199}")  # It is a part of
 VARIABLE: Final = re.compile(r"\$(\$?)\{([^}]*)\}")
 
 # A flag, or the values of an option as they would be typed.
-Value: TypeAlias = bool | list[str]
+type Value = bool | list[str]
 
 
 @dataclass(frozen=True)

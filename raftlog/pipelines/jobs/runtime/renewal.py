@@ -47,6 +47,6 @@ class Renewal:
             try:
                 self._renew(self._links)
                 self._has_failed = False
-            except (ClientError, RaftlogError, OSError):
+            except ClientError, RaftlogError, OSError:
                 self._has_failed = True
             wait_s = RENEW_DELAY_S if self._has_failed else RENEW_INTERVAL_S

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.base.backoff import Backoff
 from raftlog.clients.client.errors import (
@@ -31,8 +31,6 @@ from .failures import failure_of
 from .logged import LogOnly
 from .work import Fenced, PossibleLoss, PossiblyStale, Stopped
 from .writer import LASTING_CODES
-
-T = TypeVar("T")
 
 RETRY_S_MAX: Final = 30.0
 PAUSE_MS_FIRST: Final = 200
@@ -97,7 +95,7 @@ class Retries:
         is_final = self._until_end or isinstance(error, PossibleLoss | Fenced | InvalidArgument)
         return pause_s if self._is_persistent and not is_final else None
 
-    def run(
+    def run[T](
         self,
         attempt: Callable[[], T | None],
         is_stopped: Callable[[], object],

@@ -7,7 +7,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import NamedTuple, Protocol
 
 from raftlog.clients.client.errors import ClientError, Transient
 from raftlog.clients.client.session import Session
@@ -114,7 +114,7 @@ class WorkReport:
         return differences_in(self.problems)
 
 
-OnReport: TypeAlias = Callable[[WorkReport], object]
+type OnReport = Callable[[WorkReport], object]
 
 
 class Work(Protocol):

@@ -11,7 +11,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
@@ -37,7 +37,7 @@ from .bad_records.unresolved import REASON_CHARS_MAX, RELOAD_S, UnresolvedRecord
 from .output import Output
 from .stores.store import TOPIC_ID
 
-Arrays: TypeAlias = dict[int, Any]  # A sorted array of offsets for each partition.
+type Arrays = dict[int, Any]  # A sorted array of offsets for each partition.
 
 COLUMNS: Final = [PARTITION, OFFSET, TOPIC_ID]
 NO_OFFSETS: Final = np.empty(0, np.int64)

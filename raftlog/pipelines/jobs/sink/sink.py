@@ -155,7 +155,7 @@ class Sink:
                     if self.output.options.until_end:
                         return True
                     self._pause()
-        except (RowsRefused, NewerRecord):
+        except RowsRefused, NewerRecord:
             pass
         except Overtaken:
             self.output.warn(

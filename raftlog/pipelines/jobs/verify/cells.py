@@ -16,9 +16,9 @@ import struct
 from collections.abc import Callable, Sequence
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
-Normalize: TypeAlias = Callable[[Any], str]
+type Normalize = Callable[[Any], str]
 
 MOMENT: Final = re.compile(
     r"([+-]?\d{4,})(-\d\d-\d\d)(?:[ T](\d\d:\d\d:\d\d)(\.\d+)?)?(?:Z|\+00(?::?00)?)?( BC)?"

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import IO, Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import IO, Any, Final, NamedTuple
 
 import psycopg
 from psycopg import sql
@@ -22,8 +22,7 @@ from psycopg import sql
 from raftlog.clients.client.errors import ClientError
 from raftlog.pipelines.jobs.capture.connections import Connection, database_errors, local_settings
 
-Key: TypeAlias = Sequence[str | None]
-Result = TypeVar("Result")
+type Key = Sequence[str | None]
 
 APPLICATION: Final = "raftlog verify"
 PART_S: Final = 0.2
@@ -169,11 +168,11 @@ class DatabaseTable:
             file.seek(0)
             yield file, took_s
 
-    def _briefly(self, read: Callable[[], Result]) -> Result:
+    def _briefly[Result](self, read: Callable[[], Result]) -> Result:
         return briefly(self.connection, read, subject=self.name)
 
 
-def briefly(connection: Connection, read: Callable[[], Result], *, subject: str) -> Result:
+def briefly[Result](connection: Connection, read: Callable[[], Result], *, subject: str) -> Result:
     """Call `read` in a transaction. While the table is locked, wait outside of one."""
     deadline_s = time.monotonic() + LOCKED_S_MAX
     while time.monotonic() < deadline_s:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal
 
 # The copy lacks a row, has one that the source lacks, or has other values.
-Kind: TypeAlias = Literal["missing", "extra", "changed", "undecided"]
+type Kind = Literal["missing", "extra", "changed", "undecided"]
 # undecided: all rows are equal, except some that changed all the time.
 # failed: it could not be compared.
 # skipped: the source no longer has the table.
-Verdict: TypeAlias = Literal["equal", "differs", "undecided", "failed", "skipped"]
+type Verdict = Literal["equal", "differs", "undecided", "failed", "skipped"]
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.codes import Code
 from raftlog.base.text.display import counted
@@ -32,7 +32,7 @@ from .sources import PASSWORD_HINT, Source, Urls, find_sources
 from .suspects import Suspects
 
 # It gets the part that is done, from 0 to 1, and what is happening.
-OnProgress: TypeAlias = Callable[[float, str], None]
+type OnProgress = Callable[[float, str], None]
 
 ROUNDS_MAX: Final = 7  # A migration makes a table begin again.
 FIRST_ROUND_SHARE: Final = 0.9

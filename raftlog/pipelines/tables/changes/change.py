@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -17,7 +17,7 @@ DELETE: Final = "d"
 TRUNCATE: Final = "t"
 TOMBSTONE: Final = "tombstone"
 
-RowId: TypeAlias = tuple[int, str]
+type RowId = tuple[int, str]
 
 
 @dataclass(frozen=True, eq=False)

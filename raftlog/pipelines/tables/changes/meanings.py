@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -81,7 +81,7 @@ class Meaning(UsualType):
         return bool(self.name or self.columns)
 
 
-Meanings: TypeAlias = Mapping[Place, Meaning]
+type Meanings = Mapping[Place, Meaning]
 
 
 def meanings_of(

@@ -61,5 +61,5 @@ def _types_in(header: bytes) -> dict[str, str] | None:
     """Return None for a header that no capture has written."""
     try:
         return msgspec.json.decode(header, type=dict[str, str])
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None

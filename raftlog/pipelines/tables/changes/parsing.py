@@ -134,7 +134,7 @@ class ChangeParser:
         self._has_looked = False
         numbers = [raw[name].to_numpy().tolist() for name in ("partition", "offset")]
         times_ms = raw["timestamp_ms"].to_numpy().tolist()
-        changes = list(map(Change, *numbers, times_ms, self._keys(raw)))
+        changes = list(map(Change, *numbers, times_ms, self._keys(raw), strict=True))
         for change, value, header, schema_header, literals, types_header in zip(
             changes,
             raw["value"].to_pylist(),

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from functools import lru_cache
 from itertools import chain
-from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import Raw
@@ -23,11 +23,10 @@ from .layout import COLUMNS_MAX
 
 DECODERS_KEPT_MAX: Final = 8
 
-EventTime: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
-Row = TypeVar("Row")
+type EventTime = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
-class _Envelope(msgspec.Struct, Generic[Row], kw_only=True, gc=False):
+class _Envelope[Row](msgspec.Struct, kw_only=True, gc=False):
     """A stricter `parsing.Envelope`. It keeps the unused fields, to refuse the same bad values."""
 
     before: dict[str, Any] | None = None

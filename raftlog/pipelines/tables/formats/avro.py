@@ -241,7 +241,7 @@ class AvroShapes:
         try:
             data = Writer(self.known, VALUES_MAX).whole(holder, {})
             value = parsed(json_of(Reader(self.known, data).whole(holder)))[field.name]
-        except (Mismatch, BeyondLimit):  # Earlier registries accepted wrong defaults.
+        except Mismatch, BeyondLimit:  # Earlier registries accepted wrong defaults.
             return None
         return Default(self._shape(field.type, outer, Later()), value)
 

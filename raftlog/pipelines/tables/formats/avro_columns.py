@@ -6,7 +6,7 @@ A record with anything unusual or invalid is marked in `Cursor.is_bad`, and left
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -23,7 +23,7 @@ from .shapes import converter
 from .types import JSON, MIXED, PER_SECOND, Type, common_type, fields_of, stored, struct_of
 
 # Reads one value of each record. Raises ArrowInvalid if a value does not fit its column.
-Read: TypeAlias = Callable[[Cursor], pa.Array]
+type Read = Callable[[Cursor], pa.Array]
 
 ITEMS_MAX: Final = 100  # Each item of the longest list takes a pass over the records.
 # The passes of lists within lists multiply. This is the limit for all levels together.

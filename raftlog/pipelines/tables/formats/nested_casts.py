@@ -6,8 +6,6 @@ The use of its result then raises an error, or aborts the process.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -15,16 +13,14 @@ from pyarrow import types
 
 from .types import LISTS, UNKNOWN, Type, is_one_of
 
-Rows = TypeVar("Rows", pa.Table, pa.RecordBatch)
 
-
-def cast_rows(rows: Rows, schema: pa.Schema) -> Rows:
+def cast_rows[Rows: (pa.Table, pa.RecordBatch)](rows: Rows, schema: pa.Schema) -> Rows:
     """Do what `rows.cast(schema)` should."""
     if not any(map(_contains_unknown, schema.types)):
         return rows.cast(schema)
     if rows.schema.names != schema.names:
         raise ValueError(f"the columns are {rows.schema.names}, and not {schema.names}")
-    columns = list(map(cast_array, rows.columns, schema.types))
+    columns = list(map(cast_array, rows.columns, schema.types, strict=True))
     return type(rows).from_arrays(columns, schema=schema)
 
 
@@ -46,7 +42,9 @@ def cast_array(array: pa.Array | pa.ChunkedArray, kind: Type) -> pa.Array | pa.C
         return pa.StructArray.from_arrays(fields, fields=list(kind), mask=mask)
     if all(map(types.is_map, both)):
         entries = as_entries(array)
-        keys, items = map(cast_array, entries.flatten().flatten(), (kind.key_type, kind.item_type))
+        keys, items = map(
+            cast_array, entries.flatten().flatten(), (kind.key_type, kind.item_type), strict=True
+        )
         return pa.MapArray.from_arrays(offsets_of(entries), keys, items, type=kind, mask=mask)
     if is_one_of(array.type, LISTS) and types.is_list(kind):
         items = cast_array(array.flatten(), kind.value_type)

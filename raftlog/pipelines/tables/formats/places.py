@@ -7,7 +7,6 @@ a list or a map.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TypeAlias
 
 import pyarrow as pa
 from pyarrow import types
@@ -17,7 +16,7 @@ from raftlog.clients.records.schemas.declared_types import ITEM, Place
 from .nested_casts import as_entries
 from .types import UNKNOWN, Type, fields_of
 
-Places: TypeAlias = frozenset[Place]  # Each stands for a field and for all that is within it.
+type Places = frozenset[Place]  # Each stands for a field and for all that is within it.
 
 
 def parts_of(kind: Type) -> dict[str, Type]:

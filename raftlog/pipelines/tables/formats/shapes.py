@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 from pyarrow import types
@@ -36,7 +36,7 @@ from .types import (
     width_of,
 )
 
-Problems: TypeAlias = dict[int, Mismatch]  # Why rows do not fit, by their index.
+type Problems = dict[int, Mismatch]  # Why rows do not fit, by their index.
 
 NO_COLUMN: Final = "there is no column for it"
 # The limit for one field of one record. An empty object in a list takes a cell for each field of

@@ -12,7 +12,7 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import pyarrow as pa
 from msgspec import Raw
@@ -33,7 +33,7 @@ from raftlog.clients.records.formats.values import (
 
 from .types import PER_SECOND, Type, integers_of
 
-Convert: TypeAlias = Callable[[Any], Any]  # It never gets None, and raises Mismatch.
+type Convert = Callable[[Any], Any]  # It never gets None, and raises Mismatch.
 
 DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 CLOCK: Final = r"[0-9]{2}:[0-9]{2}:[0-9]{2}"
@@ -104,7 +104,7 @@ def instance_of(wanted: type, name: str, value: Any) -> Any:
 def as_json(value: Any) -> bytes:
     try:
         return exact_json.dumps(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Mismatch(
             "it has a value that JSON does not allow, such as NaN, or it is nested too deeply"
         ) from None

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyarrow as pa
 from pyarrow import types
 
 from raftlog.clients.records.schemas.declared_types import DECIMAL_DIGITS_MAX as DECIMAL_DIGITS_MAX
 
-Type: TypeAlias = pa.DataType
+type Type = pa.DataType
 
 JSON: Final = pa.json_()  # The type of all values that no other type holds.
 # The type of a field that has both text and other simple values. Its column has strings without

@@ -275,7 +275,7 @@ def _attempt(
             thread.halt()
             rows.close()
 
-        kinds = map(with_json, rows.schema.types, sql_types)
+        kinds = map(with_json, rows.schema.types, sql_types, strict=True)
         schema = pa.schema(
             zip(distinct(map(sql_text.as_written, rows.schema.names)), kinds, strict=True)
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.clients.records.schemas.declared_types import Place
 
@@ -14,7 +14,7 @@ from ..usual_types import UsualType
 
 # The usual types within a value, by their places in lower case. A place has several of them if its
 # values come from several fields, as in a UNION.
-Usual: TypeAlias = Mapping[Place, tuple[UsualType, ...]]
+type Usual = Mapping[Place, tuple[UsualType, ...]]
 
 
 class Untraceable(Exception):

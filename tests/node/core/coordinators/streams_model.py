@@ -231,7 +231,7 @@ class Instance:
             reply = bench.beat(
                 member_id=self.member_id, member_epoch=self.epoch, owned=owned, **fields
             )
-        except (FencedMemberEpoch, UnknownMemberId):
+        except FencedMemberEpoch, UnknownMemberId:
             self.epoch = 0
             self.has = TaskSets()
             self.told = TaskSets()

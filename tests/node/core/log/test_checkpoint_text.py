@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
+from uuid import UUID
 
 import pytest
 
-from raftlog.base.ids import NO_UUID, TopicId, TopicPartition
+from raftlog.base.ids import NO_UUID, TopicPartition
 from raftlog.node.storage.side_files import checkpoints
 
-TOPIC_ID = TopicId(int=0x1234_5678_9ABC)
+TOPIC_ID = UUID(int=0x1234_5678_9ABC)
 OFFSETS = {TopicPartition("t", 0): 14, TopicPartition("t", 1): 7}
 TAGS = dict.fromkeys(OFFSETS, checkpoints.tag_of(TOPIC_ID))
 

@@ -265,7 +265,7 @@ def test_random_content_is_refused_or_valid(
         converted = admitted(
             intake_of(compression_type="lz4" if source is not Compression.LZ4 else "zstd"), batch
         )
-    except (InvalidRecord, MessageTooLarge):
+    except InvalidRecord, MessageTooLarge:
         return
     assert len(batches.decode_records(converted)) == count
 

@@ -90,7 +90,7 @@ class Judge:
     def compare(self, expression: Expression, kind: str, form: str) -> str | None:
         """Return "equal" or "close". Return None for a warning, an error, or only nulls."""
         readings = READINGS.get(kind, ("{}", "{}"))
-        ours, theirs = map(str.format, readings, expression[:2])
+        ours, theirs = map(str.format, readings, expression[:2], strict=False)
         rest = "group by id % 3 order by id % 3" if form == "ordered set" else "order by t.id"
         last_ids = [TAME_ROW_COUNT] if expression.is_tame else [ROW_COUNT, TAME_ROW_COUNT]
         for last_id in last_ids:

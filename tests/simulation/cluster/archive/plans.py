@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import random
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.testing.simulation.schedule import draw_faults, every
 from tests.simulation.cluster.nemesis import STORE_FAULTS
@@ -18,10 +18,8 @@ SETTINGS: Final = {
     "remote.fetch.max.wait.ms": "300",
 }
 
-AnyPlan = TypeVar("AnyPlan", bound=Plan)
 
-
-def tiered(drawn: AnyPlan) -> AnyPlan:
+def tiered[AnyPlan: Plan](drawn: AnyPlan) -> AnyPlan:
     """Return the plan with tiered topics.
 
     The store works for at least half of the time, so that segments leave the disks.

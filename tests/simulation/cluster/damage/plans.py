@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import random
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.testing.simulation.schedule import Fault
 from tests.simulation.cluster.plans import Plan
@@ -27,10 +27,8 @@ SETTINGS: Final = {
 }
 SCRUB_SETTINGS: Final = {"log.scrub.bytes.per.second": "10000000"}
 
-AnyPlan = TypeVar("AnyPlan", bound=Plan)
 
-
-def with_scrubs(drawn: AnyPlan, *, damage: bool | None = None) -> AnyPlan:
+def with_scrubs[AnyPlan: Plan](drawn: AnyPlan, *, damage: bool | None = None) -> AnyPlan:
     """Return the plan with frequent scrubs or none, and with damage.
 
     If `damage` is None, the seed decides.

@@ -117,7 +117,7 @@ class Reader(Visitor):
         while True:
             try:
                 return await self._read(place, await self.leader_port(place.topic, place.partition))
-            except (Gone, PeerUnreachable):
+            except Gone, PeerUnreachable:
                 self.forget_leader(place.topic, place.partition)
                 await self.pause()
 

@@ -15,7 +15,7 @@ import heapq
 from collections import deque
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.background import TIMER_PRECISION_S, Alarm
 from raftlog.base.compiled import mypyc_attr
@@ -40,15 +40,14 @@ _OFFSET: Final = 0  # In both.
 _SIZE: Final = 1  # In `CommittedBytes`.
 _DUE: Final = 2  # In `MarkWaits`.
 
-Result = TypeVar("Result")
 
-OnEnd: TypeAlias = Callable[[ApiError | None], None]
+type OnEnd = Callable[[ApiError | None], None]
 """Called when a wait ends, with its error or with None.
 
 It may run in the middle of a change of the partition, so it must not use the partition.
 """
 
-OnDue: TypeAlias = Callable[[ApiError, int], int]
+type OnDue = Callable[[ApiError, int], int]
 """Gets the error and the timeout of an overdue wait, and returns by how many ms to extend it."""
 
 
@@ -137,7 +136,7 @@ class MarkWaits:
                 on_end(error)
 
 
-def future_of(result: Result) -> tuple[asyncio.Future[Result], OnEnd]:
+def future_of[Result](result: Result) -> tuple[asyncio.Future[Result], OnEnd]:
     """Return a future, and the callback that gives it `result` or an error."""
     future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
     return future, partial(_end_future, future, result)
@@ -239,7 +238,7 @@ class Waiter:
 
 
 # The waiters of one partition, each with its key for the partition, the oldest first.
-Waits: TypeAlias = dict[tuple[Waiter, Any], None]
+type Waits = dict[tuple[Waiter, Any], None]
 
 
 class FetchPurgatory:

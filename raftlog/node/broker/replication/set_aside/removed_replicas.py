@@ -49,7 +49,7 @@ class RemovedReplicas:
             try:
                 async with asyncio.timeout(TIMEOUT_S):
                     found = await self._reads.read(node_id, partition, offsets, is_check_only=True)
-            except (RaftlogError, TimeoutError):
+            except RaftlogError, TimeoutError:
                 # The replica may be dead. See node/core/replication/set_aside_rules.py.
                 continue
             if found.is_whole and found.error_code == ErrorCode.none:

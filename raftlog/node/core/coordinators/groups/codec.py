@@ -10,6 +10,7 @@ import struct
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, Final
+from uuid import UUID
 
 from msgspec import Struct
 
@@ -232,7 +233,7 @@ def _offset_key_names(start: bytes) -> tuple[str, str] | None:
 @lru_cache(_CACHED_IDS_MAX)
 def _topic_id(raw: bytes) -> TopicId:
     """Let the offsets of a topic share one object, which is larger than an offset."""
-    return TopicId(bytes=raw)
+    return UUID(bytes=raw)
 
 
 def _empty_group(key: bytes, value: bytes) -> CoordinatorRecord | None:

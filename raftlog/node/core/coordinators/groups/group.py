@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Mapping, Sequence, Set
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 from raftlog.base.errors import ErrorCode
 from raftlog.base.ids import GroupId, Offset, TopicName
@@ -127,9 +127,6 @@ class Decisions(Protocol):
     def leave(self, members: Sequence[MemberIdentity]) -> Outcome[list[ErrorCode]]: ...
 
 
-AnyGroup = TypeVar("AnyGroup", bound=Group)
-
-
 class Groups(Protocol):
     """The groups of one partition, as the requests of a protocol see them."""
 
@@ -147,5 +144,7 @@ class Groups(Protocol):
         keeps: Callable[[tuple[TopicName, int]], bool] | None,
     ) -> None: ...
 
-    def require_type(self, group_id: GroupId, group_type: type[AnyGroup]) -> AnyGroup:
+    def require_type[AnyGroup: Group](
+        self, group_id: GroupId, group_type: type[AnyGroup]
+    ) -> AnyGroup:
         """Return a group of this type. Raises GroupIdNotFound, also for one of another type."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping, Sequence, Set
-from typing import Any, ClassVar, Final, Generic, NamedTuple, Self, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple, Self
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -42,7 +42,6 @@ from raftlog.node.core.metadata.records import RESOURCE_GROUP
 JOIN_EPOCH: Final = 0
 LEAVE_EPOCH: Final = -1
 STATIC_LEAVE_EPOCH: Final = -2  # The static member will come back.
-T = TypeVar("T")
 
 
 class Deadline(enum.Enum):
@@ -115,10 +114,7 @@ class MemberKeys(NamedTuple):
         return tuple(key(group_id, member_id) for key in (self.current, self.target, self.metadata))
 
 
-M = TypeVar("M", bound=Member)
-
-
-class MemberGroup(Struct, Generic[M]):
+class MemberGroup[M: Member](Struct):
     """A group whose members have epochs.
 
     `targets` is the target assignment by member id, and may lack a member. `static_members` maps
@@ -267,17 +263,14 @@ class MemberGroup(Struct, Generic[M]):
             self.member(member_id or "").check_epoch(epoch)
 
 
-def set_or_delete(values: dict[str, T], key: str, value: T | None) -> None:
+def set_or_delete[T](values: dict[str, T], key: str, value: T | None) -> None:
     if value is None:
         values.pop(key, None)
     else:
         values[key] = value
 
 
-G = TypeVar("G", bound=MemberGroup[Any])
-
-
-class MemberUpdate(Generic[G]):
+class MemberUpdate[G: MemberGroup[Any]]:
     """One decision in progress. Its steps collect records, and apply them to a copy of the group.
 
     `group` is the group with all `records` applied. Only the group's `memory` changes at once,

@@ -19,7 +19,7 @@ Share groups have no committed offsets; see `share/states.py`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_UUID, GroupId, TopicId, TopicName
 from raftlog.node.core.coordinators.groups.group import Group
@@ -37,7 +37,7 @@ from raftlog.node.core.metadata.image import MetadataImage, Topic
 # Per group. One that subscribes to a pattern may see many topics that never come back.
 AWAITED_TOPICS_MAX: Final = 1000
 
-Place: TypeAlias = tuple[TopicName, int]
+type Place = tuple[TopicName, int]
 
 
 class Growth(NamedTuple):

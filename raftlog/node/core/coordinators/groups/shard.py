@@ -33,7 +33,7 @@ from raftlog.node.core.coordinators.groups.classic.requests import (
     SyncRequest,
 )
 from raftlog.node.core.coordinators.groups.consumer.group import ConsumerGroup
-from raftlog.node.core.coordinators.groups.group import AnyGroup, Decisions, Group
+from raftlog.node.core.coordinators.groups.group import Decisions, Group
 from raftlog.node.core.coordinators.groups.new_partitions import NewPartitions, Place, TopicChanges
 from raftlog.node.core.coordinators.groups.offsets import MEMBER_EPOCHS_FROM, CommitRequest, Offsets
 from raftlog.node.core.coordinators.groups.pending import PendingOffset
@@ -64,7 +64,7 @@ def _keeps_owned(request: JoinRequest) -> Callable[[Place], bool]:
     def owned() -> Mapping[str, frozenset[int]]:
         try:
             return read_subscription(request.protocols[0].metadata).owned
-        except (IndexError, ValueError):
+        except IndexError, ValueError:
             return {}
 
     return lambda place: place[1] in owned().get(place[0], ())
@@ -107,7 +107,9 @@ class GroupShard:
             raise GroupIdNotFound(f"Group {group_id} not found.")
         return group
 
-    def require_type(self, group_id: GroupId, group_type: type[AnyGroup]) -> AnyGroup:
+    def require_type[AnyGroup: Group](
+        self, group_id: GroupId, group_type: type[AnyGroup]
+    ) -> AnyGroup:
         """Return a group of this type. Raises GroupIdNotFound, also for one of another type."""
         group = self.require(group_id)
         if not isinstance(group, group_type):

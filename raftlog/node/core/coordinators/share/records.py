@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import lru_cache
-from typing import Annotated, Any, Final, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, NamedTuple
 
 from msgspec import Struct
 
@@ -79,7 +79,7 @@ class Update(Struct, frozen=True, kw_only=True):
     batches: tuple[StateBatch, ...]
 
 
-StateValue: TypeAlias = Snapshot | Update
+type StateValue = Snapshot | Update
 
 
 class StateRecord(NamedTuple):

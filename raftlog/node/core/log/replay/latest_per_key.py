@@ -11,7 +11,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Generator, Iterator
 from operator import attrgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 
@@ -53,7 +53,7 @@ class KeyedRecord(Struct, frozen=True, order=True, gc=False):
 
 
 # By key: the offset, and the bytes of the record after its key.
-_Records: TypeAlias = dict[bytes, tuple[Offset, bytes]]
+type _Records = dict[bytes, tuple[Offset, bytes]]
 
 
 class LatestPerKey:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 from itertools import pairwise, takewhile
-from typing import Final, TypeAlias
+from typing import Final
 
 from raftlog.base.protocol.batches import HEADER_BYTES
 
@@ -30,7 +30,7 @@ _OUTLINE_START: Final = HEADER_BYTES - 4
 # - its number of records,
 # - the positions that `learn` got, relative to the start of the batch,
 # - the last repeat of each outline, or b"" if there was none yet.
-_Shape: TypeAlias = tuple[struct.Struct, int, int, list[int], dict[bytes, bytes]]
+type _Shape = tuple[struct.Struct, int, int, list[int], dict[bytes, bytes]]
 
 
 class SameKeyBatches:

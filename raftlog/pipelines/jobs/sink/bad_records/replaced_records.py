@@ -6,11 +6,10 @@ A table has no trace of a delete, so only the topic can tell.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from typing import TypeAlias
 
 from raftlog.pipelines.tables.changes.change import TRUNCATE, Change, RowId
 
-RecordId: TypeAlias = tuple[int, int]  # The partition and the offset.
+type RecordId = tuple[int, int]  # The partition and the offset.
 
 
 def are_newest(bad: Collection[RecordId], changes: Iterable[Change]) -> dict[RecordId, bool]:

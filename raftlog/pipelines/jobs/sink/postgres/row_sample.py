@@ -15,7 +15,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 import psycopg
@@ -38,7 +38,7 @@ NO_LOOK: Final = (
     psycopg.DataError,
 )
 
-RowKey: TypeAlias = tuple[int, str]  # The partition and the key.
+type RowKey = tuple[int, str]  # The partition and the key.
 
 
 class Loss(msgspec.Struct, frozen=True):

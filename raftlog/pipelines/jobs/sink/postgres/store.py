@@ -16,7 +16,7 @@ import uuid
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 import msgspec
 import psycopg
@@ -78,7 +78,7 @@ SELECT coalesce((
 # `problems` names the statement that fixes these.
 SET_UP_ERRORS: Final = (psycopg.errors.InsufficientPrivilege, psycopg.errors.InvalidSchemaName)
 
-Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+type Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
 class _StoredState(msgspec.Struct):

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Mapping
 from contextlib import closing
 from functools import cached_property
-from typing import Final, TypeAlias
+from typing import Final
 
 import pyarrow as pa
 
@@ -27,7 +27,7 @@ from raftlog.pipelines.tables.scan import BYTES_MAX, ROWS_MAX, Chunk, Offsets, S
 
 from ..stores.store import LastRecord, State, wall_ms
 
-Losses: TypeAlias = dict[int, Loss]  # By partition.
+type Losses = dict[int, Loss]  # By partition.
 
 # The table's copy of `complete_ms` may be older by this fraction of the time that a delete stays.
 STORED_AGE_SHARE: Final = 0.1

@@ -96,7 +96,7 @@ def _last_checkpoint(log: Path) -> int:
     """Return the version that LAST_CHECKPOINT names, or -1. The library ignores a damaged one."""
     try:
         return int(json.loads((log / LAST_CHECKPOINT).read_bytes())["version"])
-    except (FileNotFoundError, ValueError, KeyError, TypeError):
+    except FileNotFoundError, ValueError, KeyError, TypeError:
         return -1
 
 
@@ -125,5 +125,5 @@ def actions_of(commit: Path) -> list[Any] | None:
     """Return None if the commit is missing or unreadable."""
     try:
         return [json.loads(line) for line in commit.read_bytes().splitlines() if line]
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -129,7 +129,7 @@ PROPERTIES: Final = {
 }
 
 # The partition, the offset and the time of a row. The time tells the rows of two topics apart.
-Row: TypeAlias = list[int | None]
+type Row = list[int | None]
 
 
 class _KeepsNulls(ArrowProjectionVisitor):  # type: ignore[misc]
@@ -317,7 +317,7 @@ class IcebergStore(LakeStore):
         """Load the table. If a power cut has broken its last commits, set it back first."""
         try:
             return self._catalog.load_table(self._identifier)
-        except (FileNotFoundError, ValueError, ValidationError):
+        except FileNotFoundError, ValueError, ValidationError:
             if self._local is None:
                 raise
             damage = find_damage(self._catalog, self._identifier, self._local)

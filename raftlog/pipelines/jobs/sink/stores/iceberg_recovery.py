@@ -91,7 +91,7 @@ def _is_broken(path: Path) -> bool:
         if path.name.endswith(".gz.metadata.json"):
             return not content
         json.loads(content)
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return True
     return False
 
@@ -170,7 +170,7 @@ def _is_list_cut(path: Path, snapshot: Any) -> bool:
     decoder = StreamingBinaryDecoder(content)
     try:
         marker = construct_reader(META_SCHEMA, {-1: AvroFileHeader}).read(decoder).sync
-    except (EOFError, ValueError):
+    except EOFError, ValueError:
         return True
     has_blocks = content.count(marker) > 1
     has_files = snapshot.summary is not None and int(snapshot.summary["total-data-files"] or 0) > 0

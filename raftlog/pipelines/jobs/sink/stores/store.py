@@ -565,7 +565,7 @@ class Store(ABC):
         """Turn each exception into a ClientError that names the table."""
         try:
             yield
-        except (ClientError, Overtaken):
+        except ClientError, Overtaken:
             raise
         except Exception as error:
             # The libraries, their catalogs and their file systems have no common class of errors.

@@ -39,7 +39,9 @@ def _remove_bad_records(output: Output, unresolved: set[RecordId], *, due_ms: in
     def needed(rows: pa.Table) -> pa.Table:
         columns = rows.select([TOPIC_ID, errors.column_name(PARTITION), OFFSET]).to_pydict()
         times_us = rows[TIMESTAMP].cast(pa.int64()).to_pylist()
-        return rows.filter(pa.array(map(is_needed, *columns.values(), times_us), pa.bool_()))
+        return rows.filter(
+            pa.array(map(is_needed, *columns.values(), times_us, strict=True), pa.bool_())
+        )
 
     parts = errors.tables([TOPIC_ID, PARTITION, OFFSET, TIMESTAMP])
     if errors.state and any(len(needed(rows)) < len(rows) for rows in parts):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 from pyarrow import types
 
@@ -22,7 +22,7 @@ SEARCH_INTERVAL_S: Final = 60.0
 
 # It gets names of columns and a count. It returns at least that many of the rows that lack one of
 # those columns, or all. Each comes with the names of the columns that it lacks.
-Search: TypeAlias = Callable[[Sequence[str], int], Iterable[tuple[RowId, list[str]]]]
+type Search = Callable[[Sequence[str], int], Iterable[tuple[RowId, list[str]]]]
 
 
 class LackingValues:

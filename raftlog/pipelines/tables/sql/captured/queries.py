@@ -75,7 +75,7 @@ def with_meanings(
         database.execute(quotients.MACROS).fetchall()
     try:
         finished = finish(converted)
-    except (duckdb.BinderException, duckdb.ParserException):
+    except duckdb.BinderException, duckdb.ParserException:
         if converted == text:
             raise
         finished = finish(text)

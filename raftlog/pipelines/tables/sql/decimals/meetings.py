@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from ...query_uses import Node, function_of, nodes_in, operands_of
 
@@ -18,7 +18,7 @@ COMMON: Final = re.compile(
 IGNORED: Final = ("query_location", "query_location_length", "alias")
 
 # A row of expressions, or else a query or a table.
-Side: TypeAlias = list[Node] | Node
+type Side = list[Node] | Node
 
 
 class Meeting(NamedTuple):

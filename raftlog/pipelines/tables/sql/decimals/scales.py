@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
 import duckdb
 from duckdb.sqltypes import DuckDBPyType
 
 from ...formats.types import DECIMAL_DIGITS_MAX
 
-SqlType: TypeAlias = DuckDBPyType
+type SqlType = DuckDBPyType
 
 INTEGER_DIGITS: Final = {
     **dict.fromkeys(("tinyint", "utinyint"), 3),

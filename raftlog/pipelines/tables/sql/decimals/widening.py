@@ -11,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 import duckdb
 
@@ -39,7 +39,7 @@ class Slot(NamedTuple):
     column: int | str  # The place in a row of expressions, or the name in a query or a table.
 
 
-Casts: TypeAlias = Mapping[Slot, str]
+type Casts = Mapping[Slot, str]
 
 
 def with_all_digits(

@@ -116,7 +116,7 @@ class Traffic:
             body = body[:-4]
         try:
             answer = post(self._port, self._topic, body, headers)
-        except (ConnectionError, HTTPException):
+        except ConnectionError, HTTPException:
             answer = None
         return Exchange(number, form, values, answer)
 

@@ -49,7 +49,6 @@ from raftlog.node.core.coordinators.shard import (
     DelayedReply,
     Later,
     Outcome,
-    Reply,
     TurnContext,
 )
 
@@ -82,7 +81,7 @@ class Rebalance:
         self.value: GroupValue | None = None  # The group's next record.
         self.answers: list[DelayedReply] = []
 
-    def outcome(self, reply: Reply | Later = LATER) -> Outcome[Reply]:
+    def outcome[Reply](self, reply: Reply | Later = LATER) -> Outcome[Reply]:
         records: Sequence[CoordinatorRecord] = ()
         if self.value is not None:
             records = (CoordinatorRecord(GroupKey(self.group.group_id), self.value),)

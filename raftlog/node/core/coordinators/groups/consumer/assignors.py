@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from heapq import heapify, heapreplace
 from itertools import accumulate
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from raftlog.base.ids import TopicId
 from raftlog.node.core.coordinators.groups.consumer.records import Partitions
@@ -28,8 +28,8 @@ UNIFORM: Final = "uniform"
 RANGE: Final = "range"
 _NO_OWNER: Final = -1
 
-Place: TypeAlias = tuple[TopicId, int]  # A topic id and a partition number.
-PartitionCounts: TypeAlias = Mapping[TopicId, int]
+type Place = tuple[TopicId, int]  # A topic id and a partition number.
+type PartitionCounts = Mapping[TopicId, int]
 
 
 class AssignedMember(NamedTuple):
@@ -44,7 +44,7 @@ class AssignedMember(NamedTuple):
     current: Partitions
 
 
-Assignor: TypeAlias = Callable[
+type Assignor = Callable[
     [Mapping[str, AssignedMember], PartitionCounts], Steps[dict[str, Partitions]]
 ]
 
@@ -149,7 +149,7 @@ class _Span(NamedTuple):
 
     def ranges(self) -> list[range]:
         """Return the places of each topic."""
-        return list(map(range, self.starts, self.starts[1:]))
+        return list(map(range, self.starts, self.starts[1:], strict=False))
 
     def grouped(self, places: Iterable[int]) -> Steps[Partitions]:
         """Convert places back to partition numbers, grouped by topic."""
@@ -246,7 +246,7 @@ def _balance_heterogeneous(
     member_ids = sorted(members)
     subscriptions = [members[member_id].topics for member_id in member_ids]
     subscribers = yield from _subscribers(span.topics, subscriptions)
-    topics = list(map(_Topic, span.ranges(), subscribers))
+    topics = list(map(_Topic, span.ranges(), subscribers, strict=True))
     balance = _Balance([kept[member_id] for member_id in member_ids], span.size)
     # Topics with few subscribers go first, because they leave the least choice.
     for topic in sorted(topics, key=lambda topic: len(topic.subscribers)):

@@ -10,7 +10,6 @@ Source: KIP-848, "Online migration"; Kafka's GroupMetadataManager.convertTo{Cons
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import TypeVar
 
 from raftlog.base.config.node import Settings
 from raftlog.base.errors import GroupIdNotFound
@@ -42,9 +41,6 @@ from raftlog.node.core.coordinators.groups.records import CoordinatorRecord
 from raftlog.node.core.coordinators.shard import Outcome, TurnContext
 from raftlog.node.core.coordinators.steps import Steps, stepwise
 from raftlog.node.core.metadata.image import MetadataImage
-
-T = TypeVar("T")
-
 
 # -- from classic to consumer
 
@@ -186,7 +182,7 @@ def downgrade(
     return classic
 
 
-def remove_members(
+def remove_members[T](
     group: ConsumerGroup, member_ids: Collection[str], reply: T, context: TurnContext
 ) -> Outcome[T]:
     """Remove members.
@@ -196,7 +192,7 @@ def remove_members(
     return stepwise(_remove_members(group, member_ids, reply, context))
 
 
-def _remove_members(
+def _remove_members[T](
     group: ConsumerGroup, member_ids: Collection[str], reply: T, context: TurnContext
 ) -> Steps[Outcome[T]]:
     if can_downgrade(group, context.settings, without=member_ids):
@@ -207,7 +203,7 @@ def _remove_members(
     return Outcome(reply, update.records)
 
 
-def replace_by_classic(
+def replace_by_classic[T](
     group: ConsumerGroup, classic: ClassicGroup, reply: T, *, must_rebalance: bool
 ) -> Outcome[T]:
     """Return the outcome that deletes the consumer group and stores `classic` in its place."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Annotated, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Annotated, Final, NamedTuple
 
 from msgspec import Struct, field
 
@@ -30,7 +30,6 @@ from raftlog.base.protocol.declarations import (
 from raftlog.node.core.coordinators.groups.records import ByGroup, ByMember, RecordKind
 
 NO_EPOCH: Final = -1
-T = TypeVar("T")
 
 
 class TopicPartitions(NamedTuple):
@@ -42,7 +41,7 @@ def _by_topic(topics: Iterable[TopicPartitions]) -> Mapping[TopicId, frozenset[i
     return {topic.topic_id: frozenset(topic.partitions) for topic in topics if topic.partitions}
 
 
-def in_id_order(by_topic: Mapping[TopicId, T]) -> list[tuple[TopicId, T]]:
+def in_id_order[T](by_topic: Mapping[TopicId, T]) -> list[tuple[TopicId, T]]:
     """Return the items by topic id. Integers compare much faster than the ids themselves."""
     return sorted(by_topic.items(), key=lambda item: item[0].int)
 
@@ -54,7 +53,7 @@ def _in_order(partitions: Mapping[TopicId, frozenset[int]]) -> Iterator[TopicPar
 
 
 # The partitions of each topic. No topic has an empty set.
-Partitions: TypeAlias = Annotated[
+type Partitions = Annotated[
     Mapping[TopicId, frozenset[int]], Stored(tuple[TopicPartitions, ...], _by_topic, _in_order)
 ]
 
@@ -89,7 +88,7 @@ def _owned_in_order(owned: Mapping[TopicId, Mapping[int, int]]) -> Iterator[Owne
 
 # For each topic, the epoch in which the member got each of its partitions; EPOCH_MAX if that is not
 # known. No topic has an empty map.
-Owned: TypeAlias = Annotated[
+type Owned = Annotated[
     Mapping[TopicId, Mapping[int, int]],
     Stored(tuple[OwnedPartitions, ...], _owned_by_topic, _owned_in_order),
 ]
@@ -206,7 +205,7 @@ class ResolvedRegex(Struct, frozen=True):
     timestamp_ms: Int64
 
 
-ConsumerKey: TypeAlias = (
+type ConsumerKey = (
     ConsumerGroupKey
     | PartitionMetadataKey
     | MemberMetadataKey
@@ -215,7 +214,7 @@ ConsumerKey: TypeAlias = (
     | CurrentAssignmentKey
     | RegexKey
 )
-ConsumerValue: TypeAlias = (
+type ConsumerValue = (
     ConsumerGroupValue
     | PartitionMetadataValue
     | MemberMetadata

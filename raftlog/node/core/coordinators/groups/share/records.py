@@ -10,7 +10,7 @@ Source: group-coordinator/src/main/resources/common/message/ShareGroup*{Key,Valu
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Annotated, ClassVar, Final, NamedTuple, TypeAlias
+from typing import Annotated, ClassVar, Final, NamedTuple
 
 from msgspec import Struct, field
 
@@ -127,11 +127,11 @@ def _names_in_order(names: Mapping[TopicId, str]) -> list[_StoredName]:
     return [_StoredName(topic_id, name) for topic_id, name in in_id_order(names)]
 
 
-_States: TypeAlias = Annotated[
+type _States = Annotated[
     Mapping[TopicId, TopicStates],
     Stored(tuple[_StoredStates, ...], _states_by_topic, _states_in_order),
 ]
-_Names: TypeAlias = Annotated[
+type _Names = Annotated[
     Mapping[TopicId, str], Stored(tuple[_StoredName, ...], _names_by_topic, _names_in_order)
 ]
 
@@ -147,7 +147,7 @@ class ShareStates(Struct, frozen=True):
     deleting: _Names = field(default_factory=dict)
 
 
-ShareKey: TypeAlias = (
+type ShareKey = (
     ShareGroupKey
     | ShareMemberKey
     | ShareTargetEpochKey
@@ -155,7 +155,7 @@ ShareKey: TypeAlias = (
     | ShareAssignmentKey
     | ShareStatesKey
 )
-ShareValue: TypeAlias = (
+type ShareValue = (
     ShareGroupValue | ShareMember | ShareTargetEpoch | ShareTarget | ShareAssignment | ShareStates
 )
 

@@ -13,7 +13,7 @@ The first record lets a new group coordinator see which work was interrupted.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple, TypeAlias, TypeVar
+from typing import NamedTuple
 
 from raftlog.base.errors import GroupIdNotFound, NonEmptyGroup
 from raftlog.base.ids import GroupId, Offset, TopicId, TopicName
@@ -30,8 +30,7 @@ from raftlog.node.core.metadata.image import MetadataImage
 # The partition's leader finds the offset, by the group's share.auto.offset.reset.
 FOUND_BY_LEADER: Offset = -1
 
-_Value = TypeVar("_Value")
-_States: TypeAlias = Mapping[TopicId, r.TopicStates]
+type _States = Mapping[TopicId, r.TopicStates]
 
 
 class InitializeStates(NamedTuple):
@@ -257,7 +256,7 @@ def without_deleted_topics(states: r.ShareStates, image: MetadataImage) -> Steps
     The share coordinators delete the others themselves.
     """
 
-    def kept(topics: Mapping[TopicId, _Value]) -> Steps[Mapping[TopicId, _Value]]:
+    def kept[Value](topics: Mapping[TopicId, Value]) -> Steps[Mapping[TopicId, Value]]:
         found = {}
         for topic_id, value in topics.items():
             if topic_id in image.topic_names:

@@ -201,7 +201,7 @@ class _Assignment:
             state = _LocalState(task not in standby, -known.offsets.get(task, 0), member)
             self._states.setdefault(task, []).append(state)
 
-    def assign_active(self, tasks: list[Task]) -> Generator[None, None, None]:
+    def assign_active(self, tasks: list[Task]) -> Generator[None]:
         """Give each task to its last owner, else to a member with its state, else by load."""
         share = _Share(len(tasks), len(self.members))
         moving = yield from self._keep(
@@ -210,7 +210,7 @@ class _Assignment:
         left = yield from self._keep(moving, self._with_state, share)
         yield from self._spread(left, active=True)
 
-    def assign_standbys(self, tasks: list[Task], count: int) -> Generator[None, None, None]:
+    def assign_standbys(self, tasks: list[Task], count: int) -> Generator[None]:
         """Assign `count` standbys of each task.
 
         The member on which the task was active is preferred, because it has all of the state.
@@ -261,7 +261,7 @@ class _Assignment:
                 owner.take(task, active=True)
         return left
 
-    def _spread(self, tasks: list[Task], *, active: bool) -> Generator[None, None, None]:
+    def _spread(self, tasks: list[Task], *, active: bool) -> Generator[None]:
         """Give each task to the least loaded member.
 
         A standby goes to an instance that does not have the task.
@@ -290,7 +290,7 @@ class _Assignment:
             for rank in skipped:
                 heappush(ranks, rank)
 
-    def _level(self, intermediaries: list[_Member]) -> Generator[None, None, None]:
+    def _level(self, intermediaries: list[_Member]) -> Generator[None]:
         """Move standbys to members that have at least two tasks fewer.
 
         Such members exist if the last standbys could not go to them, because their instances

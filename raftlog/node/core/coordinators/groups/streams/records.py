@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator, Mapping, Set
-from typing import Annotated, Final, NamedTuple, TypeAlias
+from typing import Annotated, Final, NamedTuple
 
 from msgspec import Struct, field
 
@@ -85,9 +85,9 @@ def _dump_epochs(tasks: Mapping[Task, int]) -> Iterator[TaskIds]:
         yield TaskIds(subtopology_id, tuple(partitions), epochs)
 
 
-Tasks: TypeAlias = Annotated[frozenset[Task], Stored(tuple[TaskIds, ...], _load_tasks, _dump_tasks)]
+type Tasks = Annotated[frozenset[Task], Stored(tuple[TaskIds, ...], _load_tasks, _dump_tasks)]
 # Tasks, each with the epoch in which the member got it.
-ActiveTasks: TypeAlias = Annotated[
+type ActiveTasks = Annotated[
     Mapping[Task, int], Stored(tuple[TaskIds, ...], _load_epochs, _dump_epochs)
 ]
 
@@ -219,7 +219,7 @@ class CurrentAssignment(Struct, frozen=True, kw_only=True):
         )
 
 
-StreamsKey: TypeAlias = (
+type StreamsKey = (
     StreamsGroupKey
     | MemberMetadataKey
     | TargetEpochKey
@@ -227,7 +227,7 @@ StreamsKey: TypeAlias = (
     | CurrentAssignmentKey
     | TopologyKey
 )
-StreamsValue: TypeAlias = (
+type StreamsValue = (
     StreamsGroupValue | MemberMetadata | TargetEpochValue | TaskSets | CurrentAssignment | Topology
 )
 

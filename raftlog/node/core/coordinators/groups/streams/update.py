@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -46,7 +46,7 @@ STANDBYS_CONFIG: Final = "num.standby.replicas"
 TAGS_CONFIG: Final = "rack.aware.assignment.tags"
 
 # Takes the last steps of a decision, and returns the reply.
-Finish: TypeAlias = Callable[["StreamsUpdate"], Steps[Any]]
+type Finish = Callable[["StreamsUpdate"], Steps[Any]]
 
 
 class StreamsUpdate(MemberUpdate[StreamsGroup]):
