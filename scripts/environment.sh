@@ -10,11 +10,18 @@ unset PYTHONDONTWRITEBYTECODE
 wants_help=
 if [[ " $* " == *" --help "* ]]; then wants_help=yes; fi
 
+PYTHON_VERSION_MIN=3.14
+
+is_new_enough() {  # is_new_enough PYTHON: also false if it does not run
+  "$1" -c "import sys; sys.exit(sys.version_info < (${PYTHON_VERSION_MIN/./, }))" 2>/dev/null
+}
+
 find_python() {  # prints a Python that is new enough and has venv, or says what is missing
-  local python without_venv=
-  # 3.15 is last, because aiokafka and pyiceberg have no wheels for it.
-  for python in ${PYTHON:-python3 python3.14 python3.13 python3.12 python3.11 python3.15}; do
-    "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || continue
+  local python preferred without_venv=
+  # The version of .python-version is first, because all extras have wheels for it.
+  preferred=$(cat .python-version 2>/dev/null) || preferred=$PYTHON_VERSION_MIN
+  for python in ${PYTHON:-python$preferred python3 python3.15}; do
+    is_new_enough "$python" || continue
     if "$python" -c 'import ensurepip, venv' 2>/dev/null; then
       echo "$python"
       return
@@ -23,11 +30,24 @@ find_python() {  # prints a Python that is new enough and has venv, or says what
   done
   if [[ "$without_venv" ]]; then
     echo "$without_venv has no venv. Install it first:" \
-      "on Debian and Ubuntu with apt install python3-venv" >&2
+      "on Debian and Ubuntu with apt install ${without_venv##*/}-venv" >&2
   else
-    echo "raftlog needs Python 3.11 or newer. Set the variable PYTHON if it is not on the PATH" >&2
+    echo "raftlog needs Python $PYTHON_VERSION_MIN or newer." \
+      "Set the variable PYTHON if it is not on the PATH" >&2
   fi
   return 1
+}
+
+# refuse_old_environment DIRECTORY: end the script if the environment's Python is too old or gone.
+# It is not replaced, because nodes may run from it, and it may have the user's own packages.
+refuse_old_environment() {
+  local python=$1/bin/python found
+  if [[ ! -e "$python" && ! -L "$python" ]] || is_new_enough "$python"; then return 0; fi
+  found=$("$python" --version 2>/dev/null) || found="a Python that no longer runs"
+  echo "$1 has $found, and raftlog needs Python $PYTHON_VERSION_MIN or newer." >&2
+  echo "Stop everything that runs from $1, and delete it with: rm -r $(printf %q "$1")" >&2
+  echo "Then run this command again. It makes a new environment, and your data stays as it is." >&2
+  exit 1
 }
 
 new_seed() {  # prints a random TEST_SEED
@@ -63,6 +83,7 @@ prepare_environment() {
       echo "After the first run has installed the packages, --help also describes each option."
       exit 0
     fi
+    refuse_old_environment "$directory"
     if [[ ! -x "$directory/bin/pip" ]]; then  # Also after an interrupted start.
       python=$(find_python) || return
       # Ctrl-C ends this script here, without a traceback.

@@ -16,9 +16,7 @@ jobs:
       fail-fast: false
       matrix:
         system: [macos-latest, windows-latest, ubuntu-24.04-arm]
-        python: ["3.11", "3.14"]
-        include: # With 3.15, pip must compile aiokafka for the kit's tests.
-          - { system: ubuntu-24.04-arm, python: "3.15" }
+        python: ["3.14", "3.15"]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 45
     defaults:
@@ -52,6 +50,9 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - name: Start and stop a cluster with the system's bash
         run: |
           /bin/bash scripts/up --detach --base-port 19092
@@ -60,7 +61,7 @@ jobs:
 
   alpine:
     runs-on: ubuntu-latest
-    container: python:3.13-alpine
+    container: python:3.15-alpine
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4

@@ -17,7 +17,7 @@ jobs:
       matrix:
         # Build on old Linux systems: users need a C library at least as new as the builder's.
         system: [ubuntu-22.04, ubuntu-22.04-arm, macos-latest]
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 45
     steps:

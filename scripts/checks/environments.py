@@ -20,7 +20,7 @@ from checks.other_programs import ROOT, Skipped, from_conda_forge
 PROJECT: Final = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 README_EXTRAS: Final = ("all", "delta", "postgres")
 EXTRAS: Final = (*README_EXTRAS, "simulate", "iceberg")
-NOT_ON_THE_NEWEST_PYTHON: Final = ("simulate", "iceberg")  # Without wheels of aiokafka, pyiceberg.
+NOT_ON_THE_NEWEST_PYTHON: Final = ("iceberg",)  # pyiceberg has no wheels for it.
 # These two publish no wheels, and need no compiler.
 WHEELS_ONLY: Final = ("--only-binary=:all:", "--no-binary=pysyncobj", "--no-binary=crcmod")
 OLD_PYTEST: Final = "pytest==8.4.2"  # The kit's plugin runs in the user's pytest.
@@ -32,9 +32,6 @@ TOUR: Final = (
     "tests/node/network/test_tokens.py",
     "tests/node/storage/test_bucket_dialects.py",
 )
-# It has no os.RWF_NOWAIT, and the `writelines` of its asyncio does not pause.
-CONDA_PYTHON: Final = "python=3.12.8"
-DATA_PATH: Final = "tests/node/network/test_bounded_path.py"  # It imports nothing of this tree.
 
 
 def requirements(extras: Iterable[str]) -> Iterator[Requirement]:
@@ -89,9 +86,6 @@ class Environment:
         shutil.copytree(ROOT / "tests" / "kit", self._place / "kit")
         self._pytest("kit", "-k", "fifty or command_line")
 
-    def test_data_path(self) -> None:
-        self._pytest(shutil.copy(ROOT / DATA_PATH, self._place))
-
     def take_tour(self, extras: Iterable[str]) -> None:
         for path in (*HELPERS, *TOUR):
             shutil.copy(ROOT / path, self._place)
@@ -120,24 +114,23 @@ def try_lowest(place: Path, wheel: Path) -> None:
 
 
 def try_newest(place: Path, wheel: Path) -> None:
-    environment = Environment(place, wheel, newest_python(place))
+    python = newest_python(place)
+    subprocess.run([python, "--version"], check=True)
+    environment = Environment(place, wheel, python)
     extras = [extra for extra in EXTRAS if extra not in NOT_ON_THE_NEWEST_PYTHON]
     environment.install_raftlog(extras)
     environment.take_tour(extras)
-
-
-def try_conda(place: Path, wheel: Path) -> None:
-    python = from_conda_forge(place / "python", CONDA_PYTHON) / "python"
-    environment = Environment(place, wheel, python)
-    environment.install(str(wheel), "pytest", "pytest-timeout")
-    environment.test_data_path()
 
 
 def newest_python(place: Path) -> str | Path:
     classifiers = [each for each in PROJECT["classifiers"] if ":: Python :: 3." in each]
     version = classifiers[-1].split()[-1]
     if installed := shutil.which(f"python{version}"):
-        return installed
+        # It may be a shim of pyenv, which fails where a .python-version names another version.
+        command = [installed, "-c", "import sys; print(sys.executable)"]
+        asked = subprocess.run(command, cwd=place, capture_output=True, text=True, check=False)
+        if asked.returncode == 0:
+            return asked.stdout.strip()
     return from_conda_forge(place / "python", f"python={version}") / "python"
 
 
@@ -168,8 +161,6 @@ def passes(name: str, wheel: Path) -> bool:
                 try_lowest(Path(folder), wheel)
             elif name == "newest":
                 try_newest(Path(folder), wheel)
-            elif name == "conda":
-                try_conda(Path(folder), wheel)
             else:
                 try_beside(name, Path(folder), wheel)
         except Skipped as reason:

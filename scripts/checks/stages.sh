@@ -64,26 +64,26 @@ without_services() (
   printf '#!/bin/sh\nexit 101\n' >"$policy" && chmod +x "$policy" && "$@"
 )
 
+# Debian's Python, JDK and Maven are too old, so the machine must bring its own.
 install_system_packages() {
   local package missing=()
-  for package in chromium collectd-core curl gcc git iproute2 libyajl2 maven mosquitto \
-    jq mosquitto-clients nftables pgbouncer postgresql python3-dev python3-venv systemd; do
+  for package in chromium collectd-core curl gcc git iproute2 libyajl2 mosquitto \
+    jq mosquitto-clients nftables pgbouncer postgresql systemd; do
     dpkg -s "$package" 2>/dev/null | grep '^Status: .* installed' >/dev/null || missing+=("$package")
   done
-  command -v javac >/dev/null || missing+=(default-jdk-headless)
   if [[ "${missing[*]:-}" ]]; then
     echo "installing ${missing[*]}; that needs root on Debian"
     apt-get update -qq || return
     DEBIAN_FRONTEND=noninteractive without_services \
       apt-get install -qq --no-install-recommends "${missing[@]}" || return
   fi
-  # Debian's Python is optimized. It needs a third less time than one that pyenv has built.
-  export PYTHON="${PYTHON:-/usr/bin/python3}"
 }
 
 # uv needs a tenth of pip's CPU time. README's small installation and the release check use pip.
 install_uv() {
-  "$PYTHON" -m venv "$work/uv" &&
+  local python
+  python=$(find_python) &&
+    "$python" -m venv "$work/uv" &&
     "$work/uv/bin/pip" install --quiet --disable-pip-version-check "$(grep -o 'uv==[0-9.]*' pyproject.toml)" &&
     export UV_PROGRAM=$work/uv/bin/uv
 }

@@ -25,7 +25,7 @@ from matrix.outcome import Skipped  # noqa: E402
 from matrix.programs import run, unpack_from_debian  # noqa: E402
 
 EXIT_NOT_TESTED: Final = 3
-PYTHON_VERSION: Final = "3.11"
+PYTHON_VERSION: Final = (ROOT / ".python-version").read_text(encoding="utf-8").strip()
 # Programs without windows need no more.
 PACKAGES: Final = ("wine64", "libwine", "libunwind8", "libz-mingw-w64")
 # Wheels that are written in Rust need a library that Wine 8 lacks. This one passes their only call

@@ -1,4 +1,4 @@
-"""Compiles the small C programs of the scripts. They need Linux."""
+"""Compiles the small C programs of the scripts. They need Linux, and a compiler for C23."""
 
 from __future__ import annotations
 
@@ -25,12 +25,14 @@ def compiled(source: Path, *options: str) -> Path:
         raise NoCompiler(f"{source.name} needs a compiler, and {compiler} is not on the PATH")
     path = Path(tempfile.mkdtemp(prefix="raftlog-compiled-"), source.stem)
     atexit.register(shutil.rmtree, path.parent, ignore_errors=True)
-    done = subprocess.run(
-        [compiler, "-O2", "-o", path, source, *options], capture_output=True, text=True, check=False
-    )
+    command = [compiler, "-std=gnu23", "-O2", "-o", path, source, *options]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         problem = next(
             (line for line in done.stderr.splitlines() if "error" in line), f"{compiler} failed"
         )
-        raise NoCompiler(f"{source.name} needs Linux, and can't be compiled here: {problem}")
+        raise NoCompiler(
+            f"{source.name} needs Linux and a compiler for C23, "
+            f"and can't be compiled here: {problem}"
+        )
     return path

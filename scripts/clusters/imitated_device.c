@@ -10,7 +10,6 @@
 #include <linux/fuse.h>
 #include <sched.h>
 #include <signal.h>
-#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -92,7 +91,7 @@ static void serve_flush(void) {
     while ((left_us = began_us + read_control() - now_us()) > 0)
         usleep(left_us < SLEEP_US_MAX ? left_us : SLEEP_US_MAX);
     if (has_power) save_dirty_blocks(100);
-    reply(0, NULL, 0);
+    reply(0, nullptr, 0);
 }
 
 static void serve(void) {
@@ -111,9 +110,9 @@ static void serve(void) {
     case FUSE_GETATTR: case FUSE_SETATTR: reply(0, &attributes, sizeof attributes); break;
     case FUSE_OPEN: reply(0, &opened, sizeof opened); break;
     case FUSE_STATFS: reply(0, &space, sizeof space); break;
-    case FUSE_FLUSH: case FUSE_RELEASE: reply(0, NULL, 0); break;
+    case FUSE_FLUSH: case FUSE_RELEASE: reply(0, nullptr, 0); break;
     case FUSE_FORGET: case FUSE_BATCH_FORGET: case FUSE_INTERRUPT: break;
-    default: reply(ENOSYS, NULL, 0);
+    default: reply(ENOSYS, nullptr, 0);
     }
 }
 
@@ -132,7 +131,7 @@ int main(int count, char **arguments) {
     srand(atoi(arguments[4]));
 
     size_bytes = lseek(image, 0, SEEK_END);
-    cache = mmap(NULL, size_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_NORESERVE, image, 0);
+    cache = mmap(nullptr, size_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_NORESERVE, image, 0);
     is_dirty = calloc(size_bytes / BLOCK_BYTES, sizeof *is_dirty);
     dirty_blocks = calloc(size_bytes / BLOCK_BYTES, sizeof *dirty_blocks);
     if (cache == MAP_FAILED || !is_dirty || !dirty_blocks) err(1, "memory");

@@ -56,7 +56,7 @@ static void *flush_in_background(void *argument) {
     real_syscall(SYS_io_submit, (long[6]){flush->context, 1, (long)&request});
     close(request->aio_fildes);
     free(flush);
-    return NULL;
+    return nullptr;
 }
 
 long syscall(long number, ...) {
@@ -74,7 +74,7 @@ long syscall(long number, ...) {
     *flush = (struct background_flush){arguments[0], *requests[0]};
     flush->request.aio_fildes = fcntl(requests[0]->aio_fildes, F_DUPFD_CLOEXEC, 0);
     pthread_t thread;
-    if (pthread_create(&thread, NULL, flush_in_background, flush)) abort();
+    if (pthread_create(&thread, nullptr, flush_in_background, flush)) abort();
     pthread_detach(thread);
     return 1;
 }

@@ -17,12 +17,12 @@
 static __thread FILE *sizes;
 static __thread long used_bytes;
 
-static int note_size(const char *path, const struct stat *file, int kind) {
+static int note_size(const char *, const struct stat *file, int) {
     fprintf(sizes, "%lu %ld\n", file->st_ino, file->st_size);
     return 0;
 }
 
-static int add_size(const char *path, const struct stat *file, int kind) {
+static int add_size(const char *, const struct stat *file, int kind) {
     if (kind == FTW_F) used_bytes += 512 * file->st_blocks;
     return 0;
 }
@@ -55,7 +55,7 @@ int syncfs(int fd) { return flush_and_note("syncfs", fd, 1); }
 int statvfs64(const char *path, struct statvfs64 *disk) {
     int (*ask)(const char *, struct statvfs64 *) = dlsym(RTLD_NEXT, "statvfs64");
     int status = ask(path, disk);
-    FILE *limit = status ? NULL : fopen(getenv("BOX_DISK_ROOM"), "re");
+    FILE *limit = status ? nullptr : fopen(getenv("BOX_DISK_ROOM"), "re");
     if (!limit) return status;
     long room_bytes = 0;
     if (fscanf(limit, "%ld", &room_bytes) != 1) abort();

@@ -42,13 +42,14 @@ class NotTested(Exception):
 def built_image() -> Path:
     """Return the directory of the machine's disk and kernel. Build them unless they are current."""
     _require(QEMU, "ssh")
-    recipe = BUILD_IMAGE.read_bytes() + (ROOT / "pyproject.toml").read_bytes()
+    inputs = (BUILD_IMAGE, ROOT / "pyproject.toml", ROOT / ".python-version")
+    recipe = b"".join(path.read_bytes() for path in inputs)
     cache = Path(sys.prefix, "power-cuts")
     image = cache / f"{zlib.crc32(recipe):08x}"
     if (image / "disk.img").exists():
         return image
 
-    _require("apt-get", "debootstrap", "mke2fs")
+    _require("apt-get", "debootstrap", "micromamba", "mke2fs")
     if platform.machine() != "x86_64" or os.geteuid() != 0:
         raise NotTested("building the machine needs root on x86-64")
     mirror = _debian_mirror()

@@ -79,7 +79,7 @@ def newest(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
 # The result depends on the newest releases of other projects, so CI tries only one case.
 @pytest.mark.long
-@pytest.mark.parametrize("python", ["3.11", pytest.param("3.13", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("python", ["3.14", pytest.param("3.15", marks=pytest.mark.soak)])
 @pytest.mark.parametrize(
     "system",
     [pytest.param(name, marks=[] if name == "Windows" else pytest.mark.soak) for name in PLATFORMS],

@@ -161,7 +161,7 @@ def test_an_installation_that_was_replaced_by_a_copy_is_made_editable_again(tmp_
     for name in ("python", "pip", "activate"):
         (programs / name).write_text("#!/bin/sh\n")
         (programs / name).chmod(0o755)
-    link = tmp_path / ".venv/lib/python3.11/site-packages/__editable__.raftlog-0.3.0.pth"
+    link = tmp_path / ".venv/lib/python3.14/site-packages/__editable__.raftlog-0.3.0.pth"
     link.parent.mkdir(parents=True)
     link.touch()
     (tmp_path / "pyproject.toml").touch()
@@ -175,3 +175,57 @@ def test_an_installation_that_was_replaced_by_a_copy_is_made_editable_again(tmp_
     assert not installs()
     link.unlink()
     assert installs()
+
+
+def fake_python(path, version):
+    """Write a program that behaves like this version of Python in the checks of the scripts."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(
+        f"#!{sys.executable}\n"
+        "import sys\n"
+        f"sys.version_info = {version}\n"
+        "if sys.argv[1] == '--version':\n"
+        "    print('Python %d.%d' % sys.version_info)\n"
+        "elif 'version_info' in sys.argv[2]:\n"
+        "    exec(sys.argv[2])\n"
+    )
+    path.chmod(0o755)
+
+
+@pytest.mark.parametrize(
+    ("pythons", "chosen"),
+    [
+        ({"python3": (3, 15), "python3.14": (3, 14)}, "python3.14"),
+        ({"python3": (3, 15)}, "python3"),
+        ({"python3": (3, 13), "python3.15": (3, 15)}, "python3.15"),
+        ({"python3": (3, 13)}, ""),
+    ],
+)
+def test_the_scripts_prefer_the_version_of_the_clone(tmp_path, pythons, chosen):
+    for name, version in pythons.items():
+        fake_python(tmp_path / "bin" / name, version)
+    (tmp_path / "bin/cat").symlink_to(shutil.which("cat"))
+    (tmp_path / ".python-version").write_text("3.14\n")
+
+    done = bash('source "$SCRIPTS/environment.sh"; PATH=$PWD/bin; find_python', tmp_path)
+
+    assert done.stdout.strip() == chosen
+    assert ("needs Python 3.14 or newer" in done.stderr) == (not chosen)
+
+
+@pytest.mark.parametrize("found", ["Python 3.11", "a Python that no longer runs"])
+def test_an_environment_of_an_old_python_is_refused_and_kept(tmp_path, found):
+    python = tmp_path / ".venv/bin/python"
+    fake_python(tmp_path / "old", (3, 11))
+    python.parent.mkdir(parents=True)
+    python.symlink_to(tmp_path / ("old" if found == "Python 3.11" else "removed"))
+    (tmp_path / "pyproject.toml").touch()
+
+    # scripts/up tries again after a failure, and must not repeat the message.
+    script = 'source "$SCRIPTS/environment.sh"; prepare_environment all || prepare_environment all'
+    done = bash(script, tmp_path)
+
+    assert done.returncode == 1
+    assert done.stderr.count(f".venv has {found}, and raftlog needs Python 3.14 or newer") == 1
+    assert "rm -r .venv" in done.stderr
+    assert python.is_symlink()

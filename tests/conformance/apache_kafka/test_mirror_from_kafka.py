@@ -20,6 +20,7 @@ import psutil
 import pytest
 from confluent_kafka import Consumer, KafkaException, TopicPartition
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
+from matrix.programs import GO_VERSION
 from moving_shop import GROUP, INVOICES, ORDERS, PARTITIONS, Shop
 
 from raftlog import Admin, ClientError
@@ -331,7 +332,8 @@ def reader_command(client: str, place: Path) -> list[object]:
     if shutil.which("go") is None:
         pytest.skip("needs go")
     shutil.copy(READERS / "reader.go", place)
-    for words in (["mod", "init", "reader"], ["get", KAFKA_GO], ["build", "-p", "1", "."]):
+    (place / "go.mod").write_text(f"module reader\n\ngo {GO_VERSION}\n", encoding="utf-8")
+    for words in (["get", KAFKA_GO], ["build", "-p", "1", "."]):
         subprocess.run(["go", *words], cwd=place, check=True)
     return [place / "reader"]
 

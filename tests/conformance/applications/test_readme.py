@@ -45,7 +45,7 @@ pytestmark = [pytest.mark.long, pytest.mark.seeded]
 def tree(tmp_path: Path) -> Path:
     for name in ("raftlog", "cli", "scripts"):
         shutil.copytree(ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("README.md", "LICENSE", "pyproject.toml"):
+    for name in ("README.md", "LICENSE", "pyproject.toml", ".python-version"):
         shutil.copy(ROOT / name, tmp_path)
     (example,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     (tmp_path / "test_example.py").write_text(example, encoding="utf-8")

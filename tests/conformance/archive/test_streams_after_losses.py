@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 from confluent_kafka import Producer
-from matrix.programs import JVM
+from matrix.programs import JAVAC, JVM
 
 from raftlog import Admin
 from raftlog.base.errors import GroupIdNotFound
@@ -108,7 +108,7 @@ def test_no_input_is_lost(tmp_path: Path, guarantee: str, seed: int) -> None:
     rng = random.Random(seed)
     numbers = count()
     classes = tmp_path / "classes"
-    subprocess.run(["javac", "-cp", CLASSPATH, "-d", classes, PROGRAM], check=True)
+    subprocess.run([*JAVAC, "-cp", CLASSPATH, "-d", classes, PROGRAM], check=True)
     (archive := tmp_path / "archive").mkdir()
     running = Cluster(1, {"archive.url": str(archive), **SETTINGS})
     for loss in range(LOSSES):
@@ -165,7 +165,7 @@ def test_no_input_is_skipped_after_a_failover(tmp_path: Path, guarantee: str, se
     rng = random.Random(seed)
     numbers = count()
     classes = tmp_path / "classes"
-    subprocess.run(["javac", "-cp", CLASSPATH, "-d", classes, PROGRAM], check=True)
+    subprocess.run([*JAVAC, "-cp", CLASSPATH, "-d", classes, PROGRAM], check=True)
 
     def has_all_output(cluster: Cluster) -> bool:
         return set(values_in(cluster, "in")) <= set(values_in(cluster, "out"))

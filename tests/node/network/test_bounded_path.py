@@ -1,7 +1,6 @@
 """What differs between builds of Python: reads that never wait, and writes that pause.
 
-`scripts/packages conda` also runs this file on conda-forge's Python, so it imports nothing of the
-tests. It uses asyncio's own event loop.
+The tests use asyncio's own event loop.
 """
 
 from __future__ import annotations
