@@ -33,6 +33,8 @@ PACKAGES: Final = ("wine64", "libwine", "libunwind8", "libz-mingw-w64")
 RANDOM_LIBRARY: Final = (
     "LIBRARY bcryptprimitives.dll\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n"
 )
+# Wine 8 ends a process that calls CopyFile2 or asks WMI. `shutil` and `platform` work without them.
+SITE_CUSTOMIZE: Final = 'import _winapi, sys\ndel _winapi.CopyFile2\nsys.modules["_wmi"] = None\n'
 
 
 def fixed_addresses() -> str:
@@ -120,6 +122,7 @@ def install_tools(place: Path) -> None:
     )
     for name in ("lib", "bin"):  # For Windows, `lib` and `Lib` are the same.
         shutil.rmtree(python / name, ignore_errors=True)
+    (python / "Lib" / "sitecustomize.py").write_text(SITE_CUSTOMIZE, encoding="ascii")
     # Unlike pip, it can choose packages for Windows.
     run([sys.executable, "-m", "pip", "install", "--quiet", "--target", "uv", "uv"], place)
     run([str(place / "wine"), "python/python.exe", "-m", "venv", "--without-pip", "venv"], place)
