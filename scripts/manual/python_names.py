@@ -261,11 +261,8 @@ class Reference:
                 if (cls := getattr(home, name)) not in self.described:
                     self.described.add(cls)
                     self.waiting.append(cls)
-            elif not isinstance(statement.value, ast.Call):  # A call makes a type variable.
-                value = statement.value
-                self.aliases[name] = (
-                    value.value if isinstance(value, ast.Constant) else ast.unparse(value)
-                )
+            elif not isinstance(statement.value, ast.Call):
+                self.aliases[name] = ast.unparse(statement.value)
                 self.note(self.aliases[name], home)
 
 
@@ -296,6 +293,7 @@ def _definition(name: str, module: ModuleType) -> tuple[ModuleType, Any] | None:
         match statement:
             case (
                 ast.ClassDef(name=defined)
+                | ast.TypeAlias(name=ast.Name(id=defined))
                 | ast.AnnAssign(target=ast.Name(id=defined))
                 | ast.Assign(targets=[ast.Name(id=defined)])
             ):

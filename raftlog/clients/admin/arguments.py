@@ -25,7 +25,7 @@ type Names = str | Iterable[str]  # One name, or several.
 type Partitions = str | tuple[str, int] | Iterable[str | tuple[str, int]]
 type ConfigValue = str | float | timedelta | list[str] | tuple[str, ...]
 # A number is in milliseconds. A string has its unit, such as "30s".
-type Duration = int | str | timedelta
+Duration = int | str | timedelta
 type OnError[Key] = Callable[[Key, ClientError], object]
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

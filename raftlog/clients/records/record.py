@@ -33,7 +33,7 @@ class _Struct(Protocol):
     __struct_fields__: ClassVar[tuple[str, ...]]
 
 
-type Content = bytes | bytearray | memoryview | str | UUID | None
+Content = bytes | bytearray | memoryview | str | UUID | None
 type Structured = Mapping[str, Any] | _Dataclass | _Model | _Struct
 
 PARTITION_MAX: Final = 2**31 - 1
