@@ -37,7 +37,7 @@ from raftlog.base.protocol.structures import (
     without_none,
 )
 
-# No `type` statements, because `codec_of` reads the annotations.
+# No alias for a field may be a `type` statement, because `codec_of` reads the annotations.
 Bool = Annotated[bool, "bool"]
 Int8 = Annotated[int, "int8"]
 Int16 = Annotated[int, "int16"]

@@ -53,7 +53,7 @@ def _in_order(partitions: Mapping[TopicId, frozenset[int]]) -> Iterator[TopicPar
 
 
 # The partitions of each topic. No topic has an empty set.
-type Partitions = Annotated[
+Partitions = Annotated[
     Mapping[TopicId, frozenset[int]], Stored(tuple[TopicPartitions, ...], _by_topic, _in_order)
 ]
 
@@ -88,7 +88,7 @@ def _owned_in_order(owned: Mapping[TopicId, Mapping[int, int]]) -> Iterator[Owne
 
 # For each topic, the epoch in which the member got each of its partitions; EPOCH_MAX if that is not
 # known. No topic has an empty map.
-type Owned = Annotated[
+Owned = Annotated[
     Mapping[TopicId, Mapping[int, int]],
     Stored(tuple[OwnedPartitions, ...], _owned_by_topic, _owned_in_order),
 ]

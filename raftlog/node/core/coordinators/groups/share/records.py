@@ -127,11 +127,11 @@ def _names_in_order(names: Mapping[TopicId, str]) -> list[_StoredName]:
     return [_StoredName(topic_id, name) for topic_id, name in in_id_order(names)]
 
 
-type _States = Annotated[
+_States = Annotated[
     Mapping[TopicId, TopicStates],
     Stored(tuple[_StoredStates, ...], _states_by_topic, _states_in_order),
 ]
-type _Names = Annotated[
+_Names = Annotated[
     Mapping[TopicId, str], Stored(tuple[_StoredName, ...], _names_by_topic, _names_in_order)
 ]
 

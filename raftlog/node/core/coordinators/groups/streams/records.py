@@ -85,11 +85,9 @@ def _dump_epochs(tasks: Mapping[Task, int]) -> Iterator[TaskIds]:
         yield TaskIds(subtopology_id, tuple(partitions), epochs)
 
 
-type Tasks = Annotated[frozenset[Task], Stored(tuple[TaskIds, ...], _load_tasks, _dump_tasks)]
+Tasks = Annotated[frozenset[Task], Stored(tuple[TaskIds, ...], _load_tasks, _dump_tasks)]
 # Tasks, each with the epoch in which the member got it.
-type ActiveTasks = Annotated[
-    Mapping[Task, int], Stored(tuple[TaskIds, ...], _load_epochs, _dump_epochs)
-]
+ActiveTasks = Annotated[Mapping[Task, int], Stored(tuple[TaskIds, ...], _load_epochs, _dump_epochs)]
 
 
 class MemberState(enum.IntEnum):
