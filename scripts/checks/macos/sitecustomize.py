@@ -45,6 +45,8 @@ ABSENT_DIRECTORIES = ("/proc/", "/dev/shm/", "/sys/")
 F_GETPATH = 50
 F_FULLFSYNC = 51
 
+os.process_cpu_count = os.cpu_count  # That of Linux calls `sched_getaffinity`.
+
 real_fcntl = fcntl.fcntl
 real_flock = fcntl.flock
 real_readlink = os.readlink
