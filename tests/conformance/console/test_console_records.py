@@ -192,12 +192,13 @@ def test_json_that_is_cut_off_or_deep(browser: TestClient, cli: CommandLine, top
     )
     write(cli, topic, b"[" * 500 + b"1," * 50_000 + b"1" + b"]" * 500)
     write(cli, topic, b'{"a":' * 5000 + b"1" + b"}" * 5000)
-    for path in ("records/0/0", "records/0/1", "send?like=0/1"):
+    write(cli, topic, b'{"a":' + b"[" * 400_000 + b"]" * 400_000 + b"}")  # It fills the C stack.
+    for path in ("records/0/0", "records/0/1", "records/0/2", "records/0/3", "send?like=0/1"):
         answer = browser.get(f"/topics/{topic}/{path}")
         assert answer.status_code == 200
         assert len(answer.content) < 3_000_000
     assert (
-        "offset 2 is left out: its JSON is nested too deeply"
+        "offset 3 is left out: its JSON is nested too deeply"
         in browser.get(f"/topics/{topic}", params={"where": "a=1"}).text
     )
 
