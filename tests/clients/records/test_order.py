@@ -268,8 +268,11 @@ def test_keys_go_where_librdkafka_puts_them(
 def test_ctrl_c_anywhere_leaves_the_admin_usable(
     cluster: Cluster, admin: Admin, topic: str
 ) -> None:
-    def interrupt(frame: Any, event: str, _argument: object) -> None:
+    def interrupt(frame: Any, event: str, function: Any) -> None:
         """Python handles signals when a function begins, and after a call of a C function."""
+        # Here, Python 3.14 leaves any lock locked, also those of its own library. 3.15 handles none.
+        if event == "c_return" and function.__name__ == "__enter__":
+            return
         is_ours = "raftlog.base.protocol" not in frame.f_globals.get("__name__", "")
         if event in ("call", "c_return") and is_ours and next(steps) == target:
             raise KeyboardInterrupt

@@ -99,7 +99,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
         admin.alter_offsets("late", offsets={("orders", 0): 6})
         run_here("users", "delete", "alice", "--yes", "-b", servers)
         run_here("cluster", "archive", "-b", servers)
-    lost = archive.rename(archive.with_name("lost"))
+    lost = archive.rename(tmp_path_factory.mktemp("lost") / "archive")
     # The cluster was lost before it had recorded another restore point, or reported one.
     for path in lost.glob("raftlog/moments/*"):
         if archive / path.relative_to(lost) not in points:

@@ -15,9 +15,10 @@ from raftlog.pipelines.jobs.runtime.job_file import mistakes_in, names_in, read_
     [
         ('[orders.eu]\nmirror = "x"', "needs quotes"),
         ('[a]\nmirror = "x"\ninterval = ' + "1" * 5000, "not valid TOML"),
-        ('[a]\nmirror = "x"\n' + "a." * 1500 + "a = 1", "nested too deeply"),
+        ('[a]\nmirror = "x"\n' + "a." * 990 + "a = 1", "nested too deeply"),
+        ('[a]\nmirror = "x"\n' + "a." * 1500 + "a = 1", "not valid TOML"),
     ],
-    ids=["dot", "long", "deep"],
+    ids=["dot", "long", "deep", "deeper"],
 )
 def test_an_unusual_file_gets_an_error(tmp_path: Path, text: str, problem: str) -> None:
     path = tmp_path / "jobs.toml"
