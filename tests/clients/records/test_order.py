@@ -270,7 +270,7 @@ def test_ctrl_c_anywhere_leaves_the_admin_usable(
 ) -> None:
     def interrupt(frame: Any, event: str, function: Any) -> None:
         """Python handles signals when a function begins, and after a call of a C function."""
-        # Here, Python 3.14 leaves any lock locked, also those of its own library. 3.15 handles none.
+        # Here, 3.14 leaves any lock locked, also its own library's. 3.15 handles no signal.
         if event == "c_return" and function.__name__ == "__enter__":
             return
         is_ours = "raftlog.base.protocol" not in frame.f_globals.get("__name__", "")
