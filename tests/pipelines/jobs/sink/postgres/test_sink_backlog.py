@@ -11,6 +11,7 @@ from raftlog import Record
 from raftlog.pipelines.jobs.sink.postgres import table as postgres_table
 from raftlog.pipelines.jobs.sink.postgres.table import BACKLOG_RECORDS_MIN, PostgresTable
 from raftlog.pipelines.tables.changes.parsing import ChangeParser
+from tests.in_process import outcome_of
 from tests.pipelines.jobs.capture.databases import Database
 from tests.pipelines.tables.envelopes import COLUMNS, UNCHANGED, change, tombstone
 from tests.seeds import seeds
@@ -185,10 +186,16 @@ def test_the_fast_path_gives_the_same_table(
     monkeypatch.setattr("raftlog.pipelines.jobs.sink.upserts.builder.CHUNK_BYTES_MAX", 1)
     monkeypatch.setattr("raftlog.pipelines.jobs.sink.output.BATCHES_MAX", 3)
 
-    target.sink(options=f"{options} --table expected")
+    def sink(table: str) -> int:
+        where = ("--postgres", database.url, "--table", table, "--until-end")
+        status, _, errors = outcome_of("sink", target.topic, *where, *options.split())
+        assert bool(status) == ("differs from its source" in errors)  # A key's last record is bad.
+        return status
+
+    status = sink("expected")
     assert fast_commits == []
     monkeypatch.setattr(postgres_table, "BACKLOG_RECORDS_MIN", 1)
-    target.sink(options=f"{options} --table found")
+    assert sink("found") == status
     assert True in fast_commits
     query = "SELECT * FROM {} ORDER BY _offset"
     assert database.run(query.format("found")) == database.run(query.format("expected"))
