@@ -49,7 +49,6 @@ def python_of(release: str, folder: Path) -> Path:
         pytest.skip(f"the git history does not have {release}: {packed.stderr.decode().strip()}")
     source = folder / "former"
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # From Python 3.11.4 on.
         archive.extractall(source)
     (source / "cli").rename(source / "raftlog_cli")
     _adapt_to_kio(source)

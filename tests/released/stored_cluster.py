@@ -40,7 +40,6 @@ def unpack(archive: Path, place: Path) -> Path:
     with tarfile.open(
         fileobj=io.BytesIO(bytes(cramjam.zstd.decompress(archive.read_bytes())))
     ) as packed:
-        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # From Python 3.11.4 on.
         packed.extractall(place)
     (directory,) = place.iterdir()
     return directory

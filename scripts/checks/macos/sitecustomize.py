@@ -45,7 +45,7 @@ ABSENT_DIRECTORIES = ("/proc/", "/dev/shm/", "/sys/")
 F_GETPATH = 50
 F_FULLFSYNC = 51
 
-os.process_cpu_count = os.cpu_count  # That of Linux calls `sched_getaffinity`.
+os.process_cpu_count = os.cpu_count  # On Linux, it calls `sched_getaffinity`.
 
 real_fcntl = fcntl.fcntl
 real_flock = fcntl.flock
