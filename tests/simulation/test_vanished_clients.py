@@ -112,7 +112,7 @@ def ports_in(response: Fields) -> dict[int, int]:
         (("confluent-kafka-go", "2.12.0"), True),
         (("a-binding", "v2.4.1-rdkafka-ruby-v0.22.0-librdkafka-v2.11.1"), True),
         (("librdkafka", "2.8.0"), False),
-        (("confluent-kafka-python", "2.16.0-rdkafka-2.17.0"), False),
+        (("confluent-kafka-python", "2.17.0-rdkafka-2.18.0"), False),
         (("librdkafka", "3.12.0"), False),
         (("librdkafka", "9" * 5000 + ".1"), False),
         (("apache-kafka-java", "2.12.0"), False),

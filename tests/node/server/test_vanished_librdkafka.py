@@ -1,7 +1,8 @@
 """The installed librdkafka leaves a broker that has vanished, without the help of its timeouts.
 
-If this fails with a new release, read how it treats the tags of KIP-951 and whether it checks who
-answers (KIP-1242). Then raise LIBRDKAFKA_MAX in node/server/apis/vanished_brokers.py.
+Brokers redirect only the releases that have passed this test. For a new release, read how it treats
+the tags of KIP-951 and whether it checks who answers (KIP-1242). Then raise its pin in
+pyproject.toml, and LIBRDKAFKA_MAX in node/server/apis/vanished_brokers.py.
 """
 
 from __future__ import annotations
@@ -9,10 +10,11 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, Producer, libversion
 
 from raftlog import Admin
 from raftlog.clients.client.errors import Refused
+from raftlog.node.server.apis.vanished_brokers import follows_redirects
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S, catch_up, eventually
 
@@ -24,6 +26,9 @@ PARTITIONS = range(3)
 
 
 def test_a_producer_and_a_group_continue_and_follow_the_return() -> None:
+    release, _ = libversion()
+    is_tested = follows_redirects(("librdkafka", release), checks_identity=False)
+    assert is_tested, f"brokers do not redirect librdkafka {release}: see this file's docstring"
     settings = {"offsets.topic.num.partitions": 1}
     with (
         Cluster(3, settings) as cluster,

@@ -20,7 +20,7 @@ from tests.simulation.cluster.link_runs import PAUSE_S_MAX, DefaultRun
 from tests.simulation.cluster.planting import mutant
 from tests.simulation.cluster.simulate import TOPIC
 
-LIBRDKAFKA: Final = ("confluent-kafka-python", "2.16.2-rdkafka-2.16.0")
+LIBRDKAFKA: Final = ("confluent-kafka-python", "2.17.0-rdkafka-2.17.0")
 FRANZ_GO: Final = ("kgo", "1.22.2")
 PRODUCE_WITH_TAGS: Final = 10
 HOLD_S: Final = 12.0

@@ -43,7 +43,7 @@ REFRESH_AFTER_S: Final = 1.0
 # KIP-951 defines these fields only for errors, so a redirect is sent only to releases that were
 # tested with it. Those before 2.10 never forget a broker, and would keep the wrong address.
 LIBRDKAFKA_MIN: Final = (2, 10)
-LIBRDKAFKA_MAX: Final = (2, 16)
+LIBRDKAFKA_MAX: Final = (2, 17)
 # Bindings append the release of librdkafka to their own, or send it under their own name.
 _LIBRDKAFKA: Final = re.compile(r".*(?:rdkafka|confluent-kafka-go)-v?(\d{1,4})\.(\d{1,4})")
 
