@@ -14,6 +14,10 @@ Four things look like one slow machine, and are none:
 - Nodes that share an overloaded machine. The busiest of them is the slowest.
 - The time before a broker has returned. Its pairs are quick only because they were measured later.
 
+If no quick pair carries a comparable load, the reports can't show whether another leader would be
+quicker: one narrow link looks like three. Such a demotion is a *trial*. If the writes stay slow,
+then all machines suffer alike, and no further trial is made for that load.
+
 A slow broker returns when it follows as closely as the others. Some causes, such as slow reads,
 show only while it leads. So it then has a probation, which doubles each time that it is slow again.
 """
@@ -21,7 +25,7 @@ show only while it leads. So it then has a probation, which doubles each time th
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -36,6 +40,9 @@ RETURN_FACTOR: Final = 2
 LIGHT_LOAD_BYTES_PER_S: Final = 4_000_000
 # Writes can be slow with much less, if they fill a narrow link.
 TINY_LOAD_BYTES_PER_S: Final = 250_000
+TRIAL_MS: Final = 15_000  # Clients find the next leader, and its waits show whether they are slow.
+# After a move, the former leader's pairs look quick while a quarter of their load still counts.
+TRIED_LOAD_FACTOR: Final = 1.5
 PROBATION_MS: Final = 30_000
 PROBATION_MS_MAX: Final = 32 * PROBATION_MS
 
@@ -64,12 +71,27 @@ class _Probation:
     recovered_ms: int | None = None
 
 
+@dataclass(slots=True)
+class _Trial:
+    """The latest demotion for which no quick pair carried a comparable load."""
+
+    demoted: frozenset[NodeId]
+    wait_ms: int
+    load_bytes_per_s: int
+    ends_ms: int
+    has_failed: bool = False  # The writes were slow without the demoted brokers, too.
+
+    def is_about(self, load_bytes_per_s: int) -> bool:
+        return SLOWER_FACTOR * load_bytes_per_s >= self.load_bytes_per_s
+
+
 class Pace:
-    """Judges the waits. A new active controller starts without probations."""
+    """Judges the waits. A new active controller starts without probations and trials."""
 
     def __init__(self) -> None:
         self.needs_reports = False  # True while all brokers should report their waits.
         self._probations: dict[NodeId, _Probation] = {}
+        self._trial: _Trial | None = None
         # From when on the waits of each live broker cover a whole window. None before any is known.
         self._comparable_ms: dict[NodeId, int] | None = None
 
@@ -81,6 +103,7 @@ class Pace:
         slow = [broker for broker in brokers if any(fault.is_mild for fault in broker.faults)]
         suspects = evidence.suspects()
         self.needs_reports = bool(slow or suspects)
+        self._follow_trial(evidence, now_ms)
 
         faults = {}
         for broker in slow:
@@ -91,11 +114,38 @@ class Pace:
             blamed = frozenset()
         is_slow_replica = evidence.has_slow_replica(blamed)
         # If the next leader is slow too, then the cause has moved with the partitions.
-        if is_slow_replica or not slow:
+        if blamed and (is_slow_replica or not slow) and self._may_demote(blamed, evidence, now_ms):
             for node_id in sorted(blamed):
                 self._begin_probation(node_id, is_slow_replica=is_slow_replica, now_ms=now_ms)
                 faults[node_id] = evidence.new_faults(node_id)
         return faults
+
+    def _may_demote(self, blamed: frozenset[NodeId], evidence: _Evidence, now_ms: int) -> bool:
+        """True unless an earlier trial forbids the demotion. Begin a trial if it is one."""
+        trial = self._trial
+        if trial is None or not trial.is_about(evidence.slow_load):
+            if evidence.has_slow_leader(blamed) and not evidence.has_comparable_load(blamed):
+                self._trial = _Trial(
+                    blamed, evidence.slow_ms, evidence.slow_load, ends_ms=now_ms + TRIAL_MS
+                )
+            return True
+        if blamed == trial.demoted and not trial.has_failed:
+            return True  # The verdict is not committed yet.
+        return evidence.has_comparable_load(blamed, factor=TRIED_LOAD_FACTOR)
+
+    def _follow_trial(self, evidence: _Evidence, now_ms: int) -> None:
+        """Note if the trial has failed. Remember that for as long as its load stays slow."""
+        trial = self._trial
+        if trial is None:
+            return
+        limit_ms = trial.wait_ms // SLOWER_FACTOR
+        if now_ms >= trial.ends_ms or evidence.quick_load(limit_ms) > trial.load_bytes_per_s:
+            self._trial = None
+            return
+        trial.has_failed |= evidence.is_slow_without(trial.demoted, limit_ms)
+        if trial.has_failed and trial.is_about(evidence.slow_load):
+            trial.load_bytes_per_s = max(trial.load_bytes_per_s, evidence.slow_load)
+            trial.ends_ms = now_ms + MEMORY_MS
 
     def _newcomers(self, brokers: Sequence[Broker], now_ms: int) -> set[NodeId]:
         """Note the live brokers, and return those that have come within the last WINDOW_MS."""
@@ -146,6 +196,7 @@ class _Evidence:
 
         # Writes wait neither for a faulty broker, nor for a follower that catches up.
         sound = {broker.node_id for broker in brokers if not broker.faults}
+        self._sound_count = len(sound)
         self._probes = [pair for pair in self._all_probes if pair.ends <= sound]
         self._slow_probes = {
             (pair.source, pair.target): pair.wait for pair in self._probes if pair.wait.is_slow
@@ -156,6 +207,9 @@ class _Evidence:
             if pair.ends <= sound and pair.wait.route.is_in_sync and not self._flushes_for_all(pair)
         ]
         self._slow = [pair for pair in self._writes if pair.wait.is_slow]
+        self.slow_ms = max((pair.wait.mean_ms for pair in self._slow), default=0)
+        # Light writes share a connection with heavy ones, and then wait as long.
+        self.slow_load = max((pair.wait.load_bytes_per_s for pair in self._slow), default=0)
 
     def _pairs(self, reported: Iterable[tuple[NodeId, Sequence[Wait]]]) -> list[_Pair]:
         return [
@@ -197,6 +251,8 @@ class _Evidence:
 
     def culprit(self, suspects: Sequence[frozenset[NodeId]]) -> frozenset[NodeId]:
         """Return the suspect without which writes are quick, or no broker if that is unclear."""
+        if len(suspects) == self._sound_count == 2 and self._slow_probes:
+            return frozenset()  # Only a third broker can show which end of a link is slow.
         proven = [suspect for suspect in suspects if self._slow and self._is_quick_without(suspect)]
         if len(proven) > 1:
             # Only one pair is slow. The leader is not the cause if it has a quick follower.
@@ -205,6 +261,30 @@ class _Evidence:
 
     def has_slow_replica(self, suspect: frozenset[NodeId]) -> bool:
         return any(pair.target in suspect for pair in self._slow)
+
+    def has_slow_leader(self, suspect: frozenset[NodeId]) -> bool:
+        return any(pair.source in suspect for pair in self._slow)
+
+    def is_slow_without(self, suspect: frozenset[NodeId], limit_ms: int) -> bool:
+        return any(
+            suspect.isdisjoint(pair.ends) and pair.wait.mean_ms > limit_ms for pair in self._slow
+        )
+
+    def quick_load(self, limit_ms: int, *, without: Collection[NodeId] = ()) -> int:
+        """Return the highest load that a follower copies within `limit_ms`."""
+        loads = (
+            pair.wait.load_bytes_per_s
+            for pair in self._writes
+            if pair.wait.mean_ms <= limit_ms and pair.target not in {pair.source, *without}
+        )
+        return max(loads, default=0)
+
+    def has_comparable_load(
+        self, suspect: frozenset[NodeId], *, factor: float = SLOWER_FACTOR
+    ) -> bool:
+        """True if the slow pairs carry at most `factor` times as much as a quick one."""
+        quick_load = self.quick_load(self.slow_ms // SLOWER_FACTOR, without=suspect)
+        return self.slow_load <= factor * quick_load
 
     def _has_quick_sibling(self, suspect: frozenset[NodeId]) -> bool:
         leaders = {pair.source for pair in self._slow} - suspect
@@ -219,23 +299,19 @@ class _Evidence:
         if any(report.is_overloaded for report in others) and self._is_overloaded(suspect):
             return False
 
-        limit_ms = max(pair.wait.mean_ms for pair in self._slow) // SLOWER_FACTOR
+        limit_ms = self.slow_ms // SLOWER_FACTOR
         if max(self._times_without_ms(suspect), default=limit_ms + 1) > limit_ms:
             return False
         quick = [pair for pair in self._writes if pair.wait.mean_ms <= limit_ms]
         if self._may_all_disks_be_slow(suspect, quick):
             return False
-        return not self._may_only_be_busy(suspect, quick)
+        return not self._may_only_be_busy(suspect)
 
-    def _may_only_be_busy(self, suspect: frozenset[NodeId], quick: Sequence[_Pair]) -> bool:
+    def _may_only_be_busy(self, suspect: frozenset[NodeId]) -> bool:
         """True if a slow pair carries so much that it may be slow on any machine."""
-        copies = (pair for pair in quick if pair.target not in {pair.source, *suspect})
-        quick_load = max((pair.wait.load_bytes_per_s for pair in copies), default=0)
-        # Light writes share a connection with heavy ones, and then wait as long.
-        slow_load = max(pair.wait.load_bytes_per_s for pair in self._slow)
         has_symptom = self._answers_slowly(suspect) or any(map(self._slow_disks, suspect))
         harmless_load = LIGHT_LOAD_BYTES_PER_S if has_symptom else TINY_LOAD_BYTES_PER_S
-        return slow_load > max(harmless_load, SLOWER_FACTOR * quick_load)
+        return self.slow_load > harmless_load and not self.has_comparable_load(suspect)
 
     def _may_all_disks_be_slow(self, suspect: frozenset[NodeId], quick: Sequence[_Pair]) -> bool:
         """True if all writes flush, none is quick, and probes do not point at the suspect."""

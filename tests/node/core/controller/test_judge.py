@@ -136,7 +136,7 @@ class Cluster:
     def _write(self):
         """Write to each partition, and probe each link."""
         disks = {disk.id: disk for own in self.disks.values() for disk in own}
-        for partition in self.image.topics["t"].partitions.values():
+        for number, partition in self.image.topics["t"].partitions.items():
             leader = partition.leader
             own = disks[partition.directory_of(leader)]
             for node_id in partition.replicas if len(partition.replicas) > 1 else ():
@@ -149,11 +149,14 @@ class Cluster:
                 if self.now_ms % max(wait_ms, 1) < TICK_MS and (wait_ms or node_id != leader):
                     route = Route(node_id, own.id, disk.id, node_id in partition.isr)
                     self._waits[leader].note(
-                        route, wait_ms=wait_ms, now_ms=self.now_ms, load_bytes=self.load_bytes
+                        route, wait_ms=wait_ms, now_ms=self.now_ms, load_bytes=self._load_of(number)
                     )
         for source, target in itertools.permutations(self.disks, 2):
             wait_ms = 1 + self.delay_ms[source] + self.delay_ms[target] + self.unread_ms[target]
             self._probes[source].note(Route(target), wait_ms=wait_ms, now_ms=self.now_ms)
+
+    def _load_of(self, _number):
+        return self.load_bytes
 
     def _report(self, node_id):
         for disk in self.disks[node_id]:
@@ -335,6 +338,7 @@ def test_a_slow_broker_for_which_no_write_waits_stays():
 
 def test_a_broker_that_is_slow_only_as_a_leader_has_a_growing_probation():
     cluster = Cluster([(1, 2, 3)])
+    cluster.load_bytes = 20_000
     cluster.set(1, read_ms=300)
     for probation_s in (30, 60, 120):
         assert cluster.run(7) == "2:23"
@@ -376,6 +380,86 @@ def test_light_writes_that_wait_behind_a_busy_partition_do_not_blame_its_leader(
     for _ in range(20):
         cluster._waits[1].note(light, wait_ms=350, now_ms=cluster.now_ms)
         assert cluster.run(1) == "1:123"
+
+
+class BusyCluster(Cluster):
+    """Only the first partition is busy. Brokers without a fault rejoin, and lead again."""
+
+    def __init__(self, assignments=((1, 2, 3),), *, load_bytes=500_000):
+        self.narrow = set()  # The busy partition fills the link of such a broker while it leads.
+        self.leaders = [1]
+        super().__init__(assignments)
+        self.load_bytes = load_bytes
+
+    def _load_of(self, number):
+        return self.load_bytes if number == 0 else 100
+
+    def _write(self):
+        topic = self.image.topics["t"]
+        leader = topic.partitions[0].leader
+        if leader != self.leaders[-1]:
+            self.leaders.append(leader)
+        usual = self.delay_ms
+        self.delay_ms = usual | {each: 300 for each in self.narrow & {leader}}
+        super()._write()
+        self.delay_ms = usual
+        if self.now_ms % 5000 == 0:
+            self.commit(decide_return_leadership(self.image))
+            for number, partition in topic.partitions.items():
+                isr = tuple({*partition.isr, *(self.disks.keys() - self.faults.keys())})
+                joined = r.PartitionChangeRecord(
+                    partition_id=number, topic_id=topic.topic_id, isr=isr
+                )
+                self.image = applied(self.image, [joined])
+
+
+@pytest.mark.parametrize("assignments", [[(1, 2, 3)], ROTATED], ids=["alone", "with light ones"])
+@pytest.mark.parametrize("load_bytes", [20_000, 500_000])
+def test_a_move_that_has_not_helped_is_not_repeated(assignments, load_bytes):
+    cluster = BusyCluster(assignments, load_bytes=load_bytes)
+    cluster.narrow = {1, 2, 3}
+    cluster.run(400)
+    assert cluster.leaders == [1, 2, 1]
+    assert not cluster.faults
+
+
+def test_a_move_that_has_helped_is_repeated():
+    cluster = BusyCluster()
+    cluster.narrow = {1}
+    cluster.run(60)
+    assert cluster.leaders == [1, 2, 1, 2]
+
+
+def test_a_successor_that_becomes_slow_later_is_found():
+    cluster = BusyCluster()
+    cluster.narrow = {1}
+    assert cluster.run(17) == "2:23"
+    cluster.narrow = {2}
+    assert cluster.run(10) == "2:23"
+    assert cluster.faults == {1: "slow-node"}
+    cluster.run(10)
+    assert cluster.faults == {2: "slow-node"}
+
+
+@pytest.mark.parametrize(
+    ("slow", "load_bytes", "quick_s"),
+    [
+        pytest.param(3, 500_000, 11, id="a follower"),
+        pytest.param(1, 500_000, 11, id="the links have become wide"),
+        pytest.param(1, 20_000, 11, id="a much lighter load"),
+        pytest.param(1, 300_000, 310, id="much later"),
+    ],
+)
+def test_a_slow_broker_is_found_after_a_move_that_has_not_helped(slow, load_bytes, quick_s):
+    cluster = BusyCluster()
+    cluster.narrow = {1, 2, 3}
+    cluster.run(60)
+    cluster.narrow = set()
+    cluster.load_bytes = load_bytes
+    cluster.run(quick_s)
+    cluster.delay_ms[slow] = 300
+    cluster.run(7)
+    assert cluster.faults == {slow: "slow-node"}
 
 
 def test_a_slow_follower_of_a_busy_partition_is_found():
