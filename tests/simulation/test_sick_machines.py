@@ -20,7 +20,7 @@ CAUGHT_BY = {
     "slow-follower-rejoins": "needless failover",
     "slow-follower-never-needed": "slow failover",
     "writes-not-timed": "slow node sets the pace",
-    "slow-node-returns-at-once": "fault not found",
+    "slow-node-returns-at-once": "needless failover",
     "pace-not-compared": "needless failover",
     "overload-ignored": "needless failover",
     "full-disk-not-judged": "fault not found",

@@ -54,7 +54,10 @@ def writes_not_timed() -> Any:
     return mock.patch.object(LeaderState, "time_write", lambda *_, **__: None)
 
 
-@mutant("a slow node returns because no write waits for it", own_run=_in(scenes.SlowLink))
+@mutant(
+    "a slow node returns because no write waits for it",
+    own_run=partial(scenes.SlowLink.of_seed, hold_s=HOLD_S + pace.PROBATION_MS / 1000),
+)
 def slow_node_returns_at_once() -> Any:
     return mock.patch.object(pace._Evidence, "lags", lambda *_: False)
 
