@@ -38,7 +38,9 @@ def with_input(page: str, submitted: Submitted, *, page_path: str) -> str:
         is_same = attributes.get("method") == "post" and path == submitted.path
         if is_same and _can_submit(form[0], submitted.fields):
             before = _unfolded(page[: form.start()])
-            return before + _filled(form[0], submitted.fields) + page[form.end() :]
+            # With this attribute, static/refresh.js keeps the input when it updates the page.
+            filled = _filled(form[0], submitted.fields).replace(">", " data-edited>", 1)
+            return before + filled + page[form.end() :]
     return page
 
 

@@ -7,6 +7,7 @@ export { showFresh, showStale } from "./stale.js";
 const PAGE = "page"; // The source of the elements without data-source. Its address changes with a search.
 const LATE_MS = 5000; // The console waits much longer for a cluster that hangs.
 const TYPING_MS = 150;
+const FIELDS = "input, select, textarea";
 const HELD = "This page has changed. It waits until you click outside of the field or the selected text.";
 
 const requests = new Map(); // The number of the latest request to each source.
@@ -60,7 +61,24 @@ function update(source, page) {
 function isInUse(element) {
   const selection = getSelection();
   const isSelected = selection && !selection.isCollapsed && element.contains(selection.anchorNode);
-  return isSelected || (element.contains(document.activeElement) && document.activeElement.matches("input, select, textarea"));
+  return isSelected || (element.contains(document.activeElement) && document.activeElement.matches(FIELDS));
+}
+
+// Hidden fields tell similar forms apart.
+function identityOf(form) {
+  const hidden = [...form.querySelectorAll("input[type=hidden]")].map((field) => [field.name, field.value]);
+  return JSON.stringify([form.getAttribute("action"), hidden]);
+}
+
+// Give a form's successor the input that the user has typed, or that an error has put back.
+function keepInput(form, element) {
+  const successor = [...element.querySelectorAll("form")].find((each) => identityOf(each) === identityOf(form));
+  if (!successor) return;
+  successor.dataset.edited = "";
+  const fields = [...successor.querySelectorAll(FIELDS)];
+  form.querySelectorAll(FIELDS).forEach(({ name, value, checked }, index) => {
+    if (fields[index]?.name === name) Object.assign(fields[index], { value, checked });
+  });
 }
 
 function replace(element, found) {
@@ -69,7 +87,9 @@ function replace(element, found) {
   if (element.innerHTML === found.innerHTML) return;
   const focused = element.contains(document.activeElement) ? document.activeElement : null;
   const scrolled = [...element.querySelectorAll(".scroll")].map((part) => [part.scrollLeft, part.scrollTop]);
+  const edited = element.querySelectorAll("form[data-edited]");
   element.replaceChildren(...found.childNodes);
+  for (const form of edited) keepInput(form, element);
   element.querySelectorAll(".scroll").forEach((part, index) => part.scrollTo(...(scrolled[index] ?? [0, 0])));
   if (focused) {
     const same = focused.id ? `#${CSS.escape(focused.id)}` : `a[href="${CSS.escape(focused.getAttribute("href"))}"]`;
@@ -87,6 +107,7 @@ for (const source of sources) {
 
 let typing = 0;
 document.addEventListener("input", (event) => {
+  event.target.closest("form")?.setAttribute("data-edited", "");
   const form = event.target.closest("form.search");
   if (!form) return;
   clearTimeout(typing);

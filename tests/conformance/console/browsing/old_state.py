@@ -11,6 +11,7 @@ from raftlog.clients.client.session import Session
 from raftlog.ops.console.server import make_app
 from raftlog.ops.local.up.lazy_console import KEY_PARAMETER
 from raftlog.testing import Cluster
+from tests.waiting import eventually
 
 
 def poll(page: Page) -> None:
@@ -71,6 +72,33 @@ class Checks:
         poll(page)
         expect(page.locator("#stale")).to_have_count(0)
         expect(page.locator("#topics")).to_contain_text(topic)
+
+    def test_an_update_keeps_typed_and_refused_input(self, cluster: Cluster, page: Page) -> None:
+        topic = unique("edited")
+        cluster.create_topic(topic)
+        page.goto(f"/topics/{topic}/settings")
+        refused = page.locator('[id="setting-retention.ms"]')
+        refused.locator("summary").click()
+        refused.get_by_label("New value").fill("a fortnight")
+        with page.expect_navigation():
+            refused.get_by_role("button", name="Set").click()
+        typed = page.locator('[id="setting-segment.ms"]')
+        typed.locator("summary").click()
+        typed.get_by_label("New value").fill("2d")
+        typed.get_by_label("New value").blur()
+
+        changed = page.locator('[id="setting-max.message.bytes"] input[name=value]')
+
+        def polled_size() -> str:
+            poll(page)
+            return changed.input_value()
+
+        with Admin(cluster.bootstrap_servers) as admin:
+            for size in ("123456", "234567"):
+                admin.alter_configs("topic", topic, configs={"max.message.bytes": size})
+                eventually(lambda size=size: polled_size() == size)
+                expect(refused.get_by_label("New value")).to_have_value("a fortnight")
+                expect(typed.get_by_label("New value")).to_have_value("2d")
 
     def test_the_warning_of_live_ends_with_live(self, cluster: Cluster, page: Page) -> None:
         topic = unique("paused")
