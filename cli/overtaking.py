@@ -1,19 +1,14 @@
-"""Asks before a command gives up the order of an ordered group."""
+"""Asks before a command gives up the order of a key's records."""
 
 from __future__ import annotations
 
-import warnings
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 
 from .terminal.output import confirm, print_warning
 
 
-@contextmanager
-def giving_up_order(lines: Sequence[str], *, yes: bool) -> Iterator[None]:
-    """Print the risk, and require consent. `Admin` does not repeat it. Raises ClientError."""
-    for line in lines:
+def confirm_order_risks(risks: Sequence[str], *, yes: bool) -> None:
+    """Print the risks, and require consent if there are any. Raises ClientError."""
+    for line in risks:
         print_warning(line)
-    confirm("Give up the order?", yes=yes or not lines)
-    with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
-        yield
+    confirm("Give up the order?", yes=yes or not risks)

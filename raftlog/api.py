@@ -31,6 +31,7 @@ from raftlog.clients.admin.transactions import TransactionAdmin
 from raftlog.clients.admin.users import UserAdmin
 from raftlog.clients.records.admin import RecordAdmin
 from raftlog.clients.records.dead_letters.admin import DeadLetterAdmin
+from raftlog.pipelines.pipeline.partitions import PartitionAdmin
 
 if TYPE_CHECKING:
     from raftlog.ops.doctor.findings import Diagnosis
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 
 class Admin(
     TopicAdmin,
+    PartitionAdmin,
     OffsetAdmin,
     ElectionAdmin,
     ConfigAdmin,

@@ -74,7 +74,7 @@ def partitions(world: World) -> None:
     world.open()
     _deliver(world, 10)
     world.partition_count = 3
-    world.site.admin.add_partitions(world.topics, total=3)
+    world.site.admin.add_partitions(world.topics, total=3, force=True)
     world.write(9)
 
 

@@ -17,7 +17,7 @@ from raftlog.clients.records.dead_letters.admin import DeadLetterAdmin
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
 from ...options import GroupArgument, YesOption
-from ...overtaking import giving_up_order
+from ...overtaking import confirm_order_risks
 from ...terminal.output import confirm, print_error, print_json, print_text
 from .command import app
 
@@ -36,17 +36,16 @@ def retry(
     They go to the topic retry.GROUP.TOPIC, which raftlog.work reads, so no other group gets them.
     Each dead letter is retried once, even if you interrupt or repeat this command.
 
-    Ordered workers get them out of order. The command says so first, with the steps that keep the
-    order, and asks. Without a terminal, it then needs --yes.
+    If later records follow them, ordered workers get them out of order. The command says so first,
+    with the steps that keep the order, and asks. Without a terminal, it then needs --yes.
     """
     # These imports load the protocol, which is slow.
     from raftlog.clients.records.dead_letters.letters import open_letters
-    from raftlog.clients.records.dead_letters.overtaking import retry_warnings
+    from raftlog.clients.records.dead_letters.overtaking import retry_risks
 
     with Brokers(session) as brokers:
-        warning = retry_warnings(brokers, open_letters(brokers, name))
-        with giving_up_order(warning, yes=yes):
-            result = connect(DeadLetterAdmin, brokers).retry_dead_letters(name)
+        confirm_order_risks(retry_risks(brokers, open_letters(brokers, name)), yes=yes)
+        result = connect(DeadLetterAdmin, brokers).retry_dead_letters(name, force=True)
     if session.as_json:
         print_json({"group": name, **asdict(result)})
     else:

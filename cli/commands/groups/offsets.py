@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
@@ -22,7 +21,7 @@ from raftlog.clients.client.time_arguments import parse_duration, parse_timestam
 from ...command import CommandSession, command
 from ...options import GroupArgument, PartitionsOption, YesOption
 from ...outcomes import Outcome, of_partition, report
-from ...terminal.output import confirm, offer_to_stop, print_text, print_warning
+from ...terminal.output import confirm, print_text, print_warning
 from .command import app
 
 
@@ -107,7 +106,8 @@ def reset_offsets(
 
     Without --topic, this changes all partitions for which the group has committed an offset, or
     those in the file. A new offset outside a partition's range becomes the partition's start or
-    end. The retry topics of a share group move backwards only if you name them.
+    end. The retry topics of a share group move backwards only if you name them. If its delayed jobs
+    may run twice, the command asks. Without a terminal, it then needs --yes.
     """
     if execute and dry_run:
         raise InvalidArgument("--execute and --dry-run exclude each other")
@@ -149,10 +149,9 @@ def reset_offsets(
             if result.replay_warning:
                 print_warning(result.replay_warning)
             if execute:
-                offer_to_stop("Reset anyway?", yes=yes or not result.replay_warning)
+                confirm("Reset anyway?", yes=yes or not result.replay_warning)
                 failed.clear()
-                with warnings.catch_warnings(action="ignore", category=RuntimeWarning):
-                    result = reset()
+                result = reset(force=True)
         except NoOffsets:
             raise ClientError(
                 f"group {name} has no committed offsets: give the topics by --topic"

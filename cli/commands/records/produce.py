@@ -25,7 +25,7 @@ from raftlog.clients.client.errors import ClientError, Interrupted, InvalidArgum
 from raftlog.clients.records.delivery_problems import Refusal
 from raftlog.clients.records.librdkafka_producer.file_check import Limits, limits_of
 from raftlog.clients.records.librdkafka_producer.partitioners import named_partitioner
-from raftlog.clients.records.librdkafka_producer.placement import Placement
+from raftlog.clients.records.librdkafka_producer.placement import Placement, with_whole_keys
 from raftlog.clients.records.librdkafka_producer.producers import (
     DELIVERY_TIMEOUT_S_DEFAULT,
     has_topic,
@@ -407,7 +407,9 @@ def prepare(given: Input, rejects: Rejects | None) -> tuple[WatchedProducer, Ite
     named = named_partitioner(options.partitioner, session.properties)
     keys = TopicPartitioner()
     if named is None and limits.exists and limits.partition_count > 1 and given.may_have_keys:
-        keys = partitioner_of(topic, given.recent, limits.partition_count)
+        keys = partitioner_of(
+            topic, given.recent, limits.partition_count, is_compacted=limits.is_compacted
+        )
         options = replace(options, partitioner=keys.name)
     producer = options.open_producer(
         session,
@@ -432,7 +434,7 @@ def prepare(given: Input, rejects: Rejects | None) -> tuple[WatchedProducer, Ite
     if given.has_partitions:
         placement = Placement(records, is_topic_new, print_error, note, partitioner=named)
         records = placement.placed(records, session, producer, topic)
-    return producer, keys.with_warning(records, print_error)
+    return producer, with_whole_keys(records, keys, may_read_ahead=given.is_regular)
 
 
 def check_file(given: Input) -> Limits:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from operator import index
 from pathlib import Path
 from typing import Annotated, Final
@@ -16,19 +15,17 @@ from raftlog.clients.admin.arguments import past_timestamp, successes
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.moves.plan_files import read_plan
 from raftlog.clients.admin.offsets import Limit, OffsetAdmin, count_deletion, offsets_before
-from raftlog.clients.admin.overtaking import partition_warnings
-from raftlog.clients.admin.queries.configs import TOPIC, Resource, parse_changes, visible_configs
-from raftlog.clients.admin.topics import TopicAdmin
+from raftlog.clients.admin.queries.configs import TOPIC, Resource, parse_changes
 from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
+from raftlog.pipelines.pipeline.partitions import PartitionAdmin, partition_risks
 
 from ...command import CommandSession, command
 from ...config_changes import change
 from ...options import PartitionArguments, TopicArguments, ValidateOption, YesOption
 from ...outcomes import of_partitions, of_topics, report
-from ...overtaking import giving_up_order
-from ...terminal.output import confirm, print_warning, progress_bar
+from ...overtaking import confirm_order_risks
+from ...terminal.output import confirm, progress_bar
 from .command import app, parse_assignment
 
 HIGH_WATERMARK: Final = -1
@@ -66,32 +63,6 @@ def alter(
     )
 
 
-def _warn_of_split_keys(session: CommandSession, topics: Sequence[str]) -> None:
-    # The other commands of topics start faster without these modules.
-    from raftlog.pipelines.pipeline.owners import Pipeline
-    from raftlog.pipelines.pipeline.reports import JobStatus, reads_by_key
-
-    configs: Mapping[str, Mapping[str, str]] = {}
-    jobs: Sequence[JobStatus] = ()
-    # The partitions are already added, so an error here must not fail the command.
-    with suppress(ClientError), Brokers(session) as brokers:
-        configs = visible_configs(brokers, TOPIC, topics, ["cleanup.policy"])
-        jobs = Pipeline(brokers).reports if topics else ()
-    for topic in topics:
-        reasons = []
-        if "compact" in configs.get(topic, {}).get("cleanup.policy", ""):
-            reasons.append("compacted")
-        if readers := [f"job {job.name}" for job in jobs if reads_by_key(job, topic)]:
-            reasons.append(f"read by key by {', '.join(readers)}")
-        if reasons:
-            print_warning(
-                f"Warning: {topic} is {', and '.join(reasons)}. If your producers move an existing "
-                "key to another partition, its old value stays, even after a delete. "
-                f"{SPLIT_KEY_ADVICE}. "
-                "Topics that a capture or a continuous query writes need nothing."
-            )
-
-
 @command(app, "add-partitions")
 def add_partitions(
     session: CommandSession,
@@ -114,24 +85,21 @@ def add_partitions(
     """Add partitions to topics.
 
     Existing records stay where they are, but new records with the same key may go to another
-    partition. If they could overtake records that ordered workers have yet to handle, the command
-    says so first, and asks. Without a terminal, it then needs --yes. It also warns if a topic is
-    compacted, or if jobs read it by key.
+    partition. The command says so first, and asks, if ordered workers have records left, or if a
+    topic with records is compacted or read by key. Without a terminal, it then needs --yes.
     """
     assignment = parse_assignment(replica_assignment)
     failed: dict[str, ClientError] = {}
-    with (
-        Brokers(session) as brokers,
-        giving_up_order(partition_warnings(brokers, names, total), yes=yes or validate_only),
-    ):
-        altered = connect(TopicAdmin, brokers).add_partitions(
+    with Brokers(session) as brokers:
+        confirm_order_risks(partition_risks(brokers, names, total), yes=yes or validate_only)
+        altered = connect(PartitionAdmin, brokers).add_partitions(
             names,
             total=total,
             assignment=assignment,
+            force=True,
             validate_only=validate_only,
             on_error=failed.__setitem__,
         )
-    _warn_of_split_keys(session, altered)
     verb = "could have" if validate_only else "now has"
     return report(
         session,

@@ -11,7 +11,7 @@ Clients   groups.py (results in group_results.py, the lag in group_lag.py), tran
           offset_files.py reads the saved offsets of a group
 Queues    dead_letter_topics.py checks a dead-letter topic; retry_topics.py names retry topics
           replays.py warns before a reset runs delayed jobs twice
-Order     overtaking.py warns before added partitions break the order of workers
+Order     overtaking.py finds the ordered workers whose order more partitions would break
           holdups.py says what holds up a partition of an ordered worker
 Cluster   cluster.py, quorum.py, moving.py (reassignments; moves/ does the work)
 History   history.py; event_text.py prints its events, and placements.py replays them

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from fnmatch import fnmatchcase
@@ -206,6 +205,7 @@ class GroupAdmin(Connected):
         shift_by: int | None = None,
         from_file: str | PathLike[str] | None = None,
         partitions: Partitions | None = None,
+        force: bool = False,
         dry_run: bool = False,
         on_error: OnError[TopicPartition] | None = None,
     ) -> OffsetChanges:
@@ -214,8 +214,8 @@ class GroupAdmin(Connected):
         Give exactly one of `to`, `to_time`, `shift_by` and `from_file`. The new offset always lies
         between the partition's start and end. If a partition fails, others may have been changed.
 
-        If a queue's delayed jobs may run twice, the call first issues a RuntimeWarning. A dry run
-        only returns it, as `replay_warning`.
+        If a queue's delayed jobs may run twice, the call is refused without `force`. A dry run
+        only returns the reason, as `replay_warning`.
 
         Args:
             group: The id of the group.
@@ -229,6 +229,7 @@ class GroupAdmin(Connected):
                 or `("orders", 0)`. With it, the group may be new. The default is all partitions
                 with a committed offset, or with a saved one, but the retry topics of workers only
                 move forward.
+            force: Move the offsets even if delayed jobs may run twice.
             dry_run: Only return the changes, and commit nothing.
             on_error: Called with each partition that fails, and its error. Without it, the first
                 error is raised.
@@ -238,6 +239,7 @@ class GroupAdmin(Connected):
                 exist or has no committed offsets. Also if all partitions would be left alone.
             Refused: The group has members. A dry run returns this as a `warning` instead.
                 The group of a sink or a query is refused in a dry run, too.
+            ClientError: Delayed jobs may run twice, and `force` is False.
         """
         if sum(value is not None for value in (to, to_time, shift_by, from_file)) != 1:
             raise InvalidArgument("give exactly one of to, to_time, shift_by and from_file")
@@ -284,8 +286,8 @@ class GroupAdmin(Connected):
         planned = [OffsetChange(key, old.get(key), offset) for key, offset in new.items()]
         is_queue = found is not None and found.type == SHARE
         repeats = replay_warning(self._brokers, group, planned) if is_queue else None
-        if repeats and not dry_run:
-            warnings.warn(repeats, RuntimeWarning, stacklevel=3)
+        if repeats and not (dry_run or force):
+            raise ClientError(f"nothing was reset. {repeats} To reset now, pass force=True")
         done = new if dry_run else self._commit_offsets(group, found, commits, new, on_error)
         changes = tuple(each for each in planned if each.partition in done)
         return OffsetChanges(

@@ -20,10 +20,8 @@ from .queries.offsets import bounds_of
 LOOK_S_MAX: Final = 5.0
 
 
-def partition_warnings(
-    brokers: Brokers, topics: Sequence[str], total: int | None = None
-) -> list[str]:
-    """Return a warning for each ordered group that lags in a topic with under `total` partitions.
+def overtaking_risks(brokers: Brokers, topics: Sequence[str]) -> list[str]:
+    """Return a text for each ordered group that lags in one of these topics.
 
     Groups that can't be read are left out: adding partitions needs no right on them.
     """
@@ -34,21 +32,16 @@ def partition_warnings(
         }
         for group, commits in sorted(commits_by_group(brokers, groups).items()):
             if is_ordered(commits):
-                lags = _lags(brokers, commits, topics, total)
-                found += (_warning(group, topic, lag) for topic, lag in lags if lag)
+                lags = _lags(brokers, commits, topics)
+                found += (_risk(group, topic, lag) for topic, lag in lags if lag)
     return found
 
 
 def _lags(
-    brokers: Brokers,
-    commits: Mapping[TopicPartition, Commit],
-    topics: Sequence[str],
-    total: int | None,
+    brokers: Brokers, commits: Mapping[TopicPartition, Commit], topics: Sequence[str]
 ) -> Iterator[tuple[str, int]]:
     for topic in sorted({key.topic for key in commits}.intersection(topics)):
         keys = list(brokers.leaders([topic]))
-        if total is not None and len(keys) >= total:
-            continue
         lag = 0
         for key, (start, end) in bounds_of(brokers, keys, is_committed=False).items():
             offset = max(start, commits[key].offset) if key in commits else start
@@ -56,7 +49,7 @@ def _lags(
         yield topic, lag
 
 
-def _warning(group: str, topic: str, lag: int) -> str:
+def _risk(group: str, topic: str, lag: int) -> str:
     describe = shell_command("raftlog", "groups", "describe", names=[group])
     return printable(
         f"Group {group} handles {topic} in order, and has {counted(lag, 'record')} left. "

@@ -1,4 +1,4 @@
-"""`Admin`'s methods for topics: list, describe, create, extend and delete them."""
+"""`Admin`'s methods for topics: list, describe, create and delete them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from raftlog.clients.client.errors import AlreadyExists, ClientError, InvalidArg
 from raftlog.clients.client.lookups import addresses_in
 from raftlog.clients.client.parallel import both
 from raftlog.clients.client.program_warnings import warn_program
-from raftlog.clients.client.topic_changes import wait_for_writers
 
 from . import retention
 from .arguments import (
@@ -30,7 +29,6 @@ from .arguments import (
 )
 from .choosing import broker_ids
 from .connected import Connected
-from .overtaking import partition_warnings
 from .queries import topics as requests
 from .queries.archive import TIERED
 from .queries.configs import (
@@ -256,51 +254,6 @@ class TopicAdmin(Connected):
             on_error=on_error,
         )
 
-    def add_partitions(
-        self,
-        topics: Names,
-        *,
-        total: int,
-        assignment: Sequence[Sequence[int]] | None = None,
-        validate_only: bool = False,
-        on_error: OnError[str] | None = None,
-    ) -> list[str]:
-        """Add partitions to topics, and return the names of the topics that were changed.
-
-        Existing records stay where they are, but new records with the same key may go to another
-        partition. If they could overtake records that ordered workers have yet to handle, the call
-        first issues a RuntimeWarning. With `validate_only`, you get it before any change.
-
-        It returns 1.5 s after the change, when `produce` in other programs uses the new partitions.
-
-        Args:
-            topics: One or more names.
-            total: The number of partitions that each topic has afterwards.
-            assignment: The brokers of each new partition.
-            validate_only: Only let the cluster check the request, and change nothing.
-            on_error: Called with the name of each topic that fails, and its error. Without it, the
-                first error is raised after all have been tried.
-
-        Raises:
-            NotFound: A topic does not exist.
-            Refused: A topic already has at least `total` partitions, or more would break it, as
-                with `__consumer_offsets` and `_schemas`.
-        """
-        names = names_of(topics, "topic")
-        count = whole_number(total, "total", minimum=1)
-        for warning in partition_warnings(self._brokers, names, count):
-            warn_program(warning)
-        outcomes = requests.create_partitions(
-            self._brokers,
-            names,
-            count,
-            assignment=_checked(assignment),
-            validate_only=validate_only,
-        )
-        if None in outcomes.values() and not validate_only:
-            wait_for_writers()
-        return list(successes(outcomes, on_error, subject="topic {}"))
-
     def delete_topic(self, topic: str) -> None:
         """Delete a topic with all its records.
 
@@ -343,7 +296,9 @@ def wanted_topic(
         partitions = whole_number(partitions, "partitions", minimum=1)
     if replication_factor is not None:
         replication_factor = whole_number(replication_factor, "replication_factor", minimum=1)
-    return WantedTopic(partitions, replication_factor, config_texts(configs), _checked(assignment))
+    return WantedTopic(
+        partitions, replication_factor, config_texts(configs), checked_assignment(assignment)
+    )
 
 
 def create_topics(
@@ -398,7 +353,7 @@ def _raise(_name: str, error: ClientError) -> None:
     raise error
 
 
-def _checked(assignment: object) -> list[list[int]] | None:
+def checked_assignment(assignment: object) -> list[list[int]] | None:
     if assignment is None:
         return None
     if (

@@ -41,7 +41,7 @@ from .delivery_problems import ends_sending, error_of_kind
 from .kept_producers import KeptProducers
 from .kept_schemas import KeptSchemas
 from .librdkafka_producer.partitioners import named_partitioner
-from .librdkafka_producer.placement import Placement
+from .librdkafka_producer.placement import Placement, with_whole_keys
 from .librdkafka_producer.producers import DELIVERY_TIMEOUT_S_DEFAULT
 from .librdkafka_producer.sender import POLL_EVERY, Sender
 from .librdkafka_producer.topic_partitioner import TopicPartitioner
@@ -92,7 +92,7 @@ class RecordAdmin(Connected):
     def _use(self, session: Session, brokers: Brokers | None = None) -> None:
         super()._use(session, brokers)
         self._producers = KeptProducers()
-        self._publisher = Publisher(self._brokers, _warn, warn_program)
+        self._publisher = Publisher(self._brokers, _warn)
         self._known_options: dict[tuple[object, ...], ProduceOptions] = {}
         self._expiry_watch = ExpiryWatch()
         # A forked child must neither use nor close the connections and threads of its parent.
@@ -144,6 +144,7 @@ class RecordAdmin(Connected):
             partitioner: How keys choose partitions. With `java`, they do so as in Java's clients,
                 kafka-python and aiokafka. The default is `partitioner` of the client properties.
                 Without that, it is the one that explains the topic's recent keys, or librdkafka's.
+                If that would split a key, the record is refused until you name one.
             rate: The most records to send in a second.
             transactional_id: Send all records in one transaction, which a failure aborts.
             transaction_size: Commit a transaction each time that it has this many records.
@@ -338,7 +339,8 @@ class RecordAdmin(Connected):
             if isinstance(records, Placement):  # The rows of a table arrive in this form.
                 outgoing = records.placed(outgoing, session, producer, topic)
             if keys is not None:
-                outgoing = keys.with_warning(outgoing, warn_program if progress is None else warn)
+                is_whole = is_checked or isinstance(records, list | tuple)
+                outgoing = with_whole_keys(outgoing, keys, may_read_ahead=is_whole)
             sender = limit.run(
                 partial(options.open_sender, session, producer, rejects=rejects, warn=warn)
             )
@@ -360,12 +362,14 @@ class RecordAdmin(Connected):
         if is_named or topic.limits.partition_count == 1:
             return None
         publisher = self._publisher
-        if kept := publisher.partitioners.get((topic.name, topic.layout.topic_id)):
-            return TopicPartitioner(kept)
+        kept = publisher.partitioners.get((topic.name, topic.layout.topic_id))
+        if kept is not None and not kept.refusal:
+            return kept
+        publisher.forget_partitioner(topic)  # The keys may have been repaired since.
         call = Call(publisher, options, Blocking(), limit_s=None)
         found = run_blocking(call.find_partitioner(topic, since_s=monotonic_s() - RECENT_S))
         if found.has_keys:  # Otherwise another producer may still write the first key.
-            publisher.keep_partitioner(topic, found._replace(warning=""))
+            publisher.keep_partitioner(topic, found)
         return found
 
     def consume(

@@ -26,6 +26,7 @@ from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError, file_error
 from raftlog.clients.client.wire import check
 from raftlog.clients.records.librdkafka_producer.expiry import EXPIRY_CONFIGS, ExpiryWatch
+from raftlog.pipelines.pipeline.partitions import PartitionAdmin
 
 from .set_aside_records import Counts, History, Restoration, StoredSetAside, fingerprint
 from .unpacking import UNPACKED_MIB_MAX
@@ -248,7 +249,8 @@ class Restorer:
                 raise ClientError(
                     f"topic {name} has no partition {target.partition}; choose one with --partition"
                 )
-            connect(TopicAdmin, brokers).add_partitions(name, total=count)
+            # The topic has had this partition, so the keys return to their places.
+            connect(PartitionAdmin, brokers).add_partitions(name, total=count, force=True)
             self._tell(f"topic {name} now has {count} partitions")
         return format_uuid(topic.topic_id)
 

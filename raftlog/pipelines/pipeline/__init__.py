@@ -17,6 +17,7 @@ Roles
     same_work.py        recognises the same work in reports with different names
     results.py          whether a topic has the versions of a query's rows
     group_deletion.py   refuses to delete the group of a running query, or a queue with delayed jobs
+    partitions.py       adds partitions, unless that moves keys which readers depend on
 
 Requests
     control.py          pauses, resumes, restarts and refills a job, and waits for the result

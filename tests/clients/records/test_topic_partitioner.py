@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
@@ -11,12 +12,17 @@ import pyarrow as pa
 import pytest
 
 import raftlog
-from raftlog import Admin, Record, RecordFile
+from raftlog import Admin, ClientError, Record, RecordFile
 from raftlog.base.protocol import batches
 from raftlog.clients.records.librdkafka_producer.partitioners import java_partition, partition_of
-from raftlog.clients.records.librdkafka_producer.topic_partitioner import USUAL, partitioner_of
+from raftlog.clients.records.librdkafka_producer.topic_partitioner import (
+    USUAL,
+    TopicPartitioner,
+    partitioner_of,
+)
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.pipelines.jobs.split_keys import repair_split_keys
 from tests.pipelines.tables.fixtures import admin, cluster, topic_with
 from tests.waiting import catch_up
 
@@ -38,7 +44,7 @@ def placed(*parts: tuple[Iterable[str], str, int]) -> dict[int, list[batches.Rec
 
 
 @pytest.mark.parametrize(
-    ("parts", "name", "warning"),
+    ("parts", "name", "refusal"),
     [
         ([], USUAL, ""),
         ([(KEYS, USUAL, 6)], USUAL, ""),
@@ -52,11 +58,14 @@ def placed(*parts: tuple[Iterable[str], str, int]) -> dict[int, list[batches.Rec
         ([(KEYS, JAVA, 1)], USUAL, "before partitions were added"),
     ],
 )
-def test_the_keys_show_the_partitioner(parts: list, name: str, warning: str) -> None:
-    found = partitioner_of("orders", placed(*parts), 6)
+def test_the_keys_show_the_partitioner(parts: list, name: str, refusal: str) -> None:
+    found = partitioner_of("orders", placed(*parts), 6, is_compacted=True)
     assert found.name == name
-    assert warning in found.warning
-    assert bool(found.warning) == bool(warning)
+    assert refusal in found.refusal
+    assert bool(found.refusal) == bool(refusal)
+    # Without compaction, keys are meant to move when partitions are added.
+    plain = partitioner_of("orders", placed(*parts), 6)
+    assert (plain.name, bool(plain.refusal)) == (name, refusal == "no single partitioner")
 
 
 def test_repaired_keys_count_where_they_are_now() -> None:
@@ -65,7 +74,7 @@ def test_repaired_keys_count_where_they_are_now() -> None:
         old += [each._replace(offset=1, value=None) for each in old]
     for partition, moved in placed((KEYS, JAVA, 6)).items():
         recent[partition] += [each._replace(offset=2) for each in moved]
-    assert partitioner_of("orders", recent, 6) == (JAVA, True, "")
+    assert partitioner_of("orders", recent, 6) == TopicPartitioner(JAVA, has_keys=True)
 
 
 def records() -> list[Record]:
@@ -129,9 +138,61 @@ def test_a_named_partitioner_wins(
     _, errors = run_here("produce", topic, "-K:", "--partitioner", "librdkafka", stdin=LINES)
     assert len(places_in(cluster, topic)) > len(KEYS)
     assert "partitioner" not in errors
-    assert "no single partitioner" in run_here("produce", topic, "-K:", stdin=LINES)[1]
-    with pytest.warns(RuntimeWarning, match="no single partitioner"):
-        admin.produce(topic, records())
+
+
+def by_hand() -> list[Record]:
+    """Return records that no partitioner explains. The first key is where librdkafka puts it."""
+    partitions = [partition_of(KEYS[0].encode(), 6, USUAL), *range(len(KEYS) - 1)]
+    return [
+        Record("1", key=key, partition=at % 6) for key, at in zip(KEYS, partitions, strict=True)
+    ]
+
+
+@pytest.mark.parametrize("writer", ["list", "asyncio", "table", "file"])
+def test_a_writer_that_would_split_a_key_writes_nothing(
+    cluster: Cluster, topic_with: Callable[..., str], tmp_path: Path, writer: str
+) -> None:
+    topic = topic_with(*by_hand(), partitions=6)
+    with Admin(cluster.bootstrap_servers) as admin:
+        admin.produce(topic, ["no key", Record("1", key="new"), Record("1", key="k1", partition=0)])
+        with pytest.raises(ClientError, match="no single partitioner"):
+            WRITERS[writer](admin, topic, tmp_path)
+        assert len(cluster.records(topic)) == len(KEYS) + 3
+        assert admin.produce(topic, records(), partitioner="librdkafka").count == len(KEYS)
+
+
+def test_the_command_names_the_option_that_splits_keys(
+    cluster: Cluster, topic_with: Callable[..., str], tmp_path: Path
+) -> None:
+    topic = topic_with(*by_hand(), partitions=6)
+    (tmp_path / "lines.txt").write_text(LINES)
+    command = "produce", topic, "-K:", "--file", str(tmp_path / "lines.txt")
+    _, refusal = run_here(*command, status=1)
+    assert len(cluster.records(topic)) == len(KEYS)
+    run_here(*command, *re.search(r"(--partitioner)\s+(\w+)", refusal).groups())
+    assert len(cluster.records(topic)) == 2 * len(KEYS)
+
+
+def test_a_compacted_topic_gets_more_partitions_only_with_a_repair(
+    cluster: Cluster, admin: Admin, topic_with: Callable[..., str]
+) -> None:
+    topic = topic_with(partitions=2)
+    admin.alter_configs("topic", topic, configs={"cleanup.policy": "compact"})
+    admin.add_partitions(topic, total=3, validate_only=True)  # It is empty.
+    admin.produce(topic, records())
+    with pytest.raises(ClientError, match=r"is compacted.*Repair split keys.*force=True"):
+        admin.add_partitions(topic, total=3)
+    assert admin.describe_topic(topic).partition_count == 2
+
+    admin.add_partitions(topic, total=3, force=True)
+    with Admin(cluster.bootstrap_servers) as writer:
+        for given in (records(), iter(records())):
+            with pytest.raises(ClientError, match=r"partitions were added.*Repair split keys"):
+                writer.produce(topic, given)
+        repair_split_keys(topic)
+        writer.produce(topic, [Record("3", key=key) for key in KEYS])
+    values = {(each.key, each.partition): each.value for each in cluster.records(topic)}
+    assert [value for value in values.values() if value] == [b"3"] * len(KEYS)
 
 
 def test_a_user_who_may_not_read_still_writes() -> None:

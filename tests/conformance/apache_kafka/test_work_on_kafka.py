@@ -57,7 +57,7 @@ def check_move_to_raftlog(servers: str) -> None:
 def check_ordered_workers(servers: str, admin: Admin) -> None:
     check_deployments(servers, "events", seed=0)
     assert any("group events has 24 dead letters" in each.text for each in admin.diagnose())
-    assert admin.retry_dead_letters("events").count == 24
+    assert admin.retry_dead_letters("events", force=True).count == 24
     again: list[Any] = []
     options = {"bootstrap_servers": servers, "timeout_s": 60}
     work("events", again.append, group="events", ordered=True, until_empty=True, **options)

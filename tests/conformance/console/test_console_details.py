@@ -265,3 +265,13 @@ def test_the_dead_letters_of_an_ordered_worker(
     page = browser.get(f"/groups/{topic}/deliveries").text
     assert "Reject: the value" in page
     assert f"retry-dead-letters {topic}" in page
+
+    admin.produce(topic, ["1"])
+    end = html.unescape(re.search(r'name="end" value="(.*?)"', page)[1])
+    for path, form, result in (
+        (f"/groups/{topic}/deliveries", {"action": "retry", "end": end}, "retried 1 dead letter"),
+        (f"/topics/{topic}/partitions", {"count": "9"}, "has 9 partitions now"),
+    ):
+        label = re.search(r'name="force"> (.*?)<', browser.get(path).text)[1]
+        assert f'tick "{label}"' in html.unescape(browser.post(path, data=form).text)
+        assert result in browser.post(path, data={**form, "force": "on"}).text

@@ -90,7 +90,7 @@ def test_a_table_beyond_repair_is_filled_again(cluster: Cluster, admin: Admin, f
     (old,) = file.parent.glob("orders_old_*")
     assert DeltaTable(old).count() == 1
 
-    _, warning = run_here("topics", "add-partitions", "orders", "--to", "2")
+    _, warning = run_here("topics", "add-partitions", "orders", "--to", "2", status=2)
     assert "orders is read by key by job lake" in " ".join(warning.split())
 
 

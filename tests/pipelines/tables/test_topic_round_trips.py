@@ -127,14 +127,15 @@ def test_mirroring_keeps_the_partitions_that_it_can(
     write(f"{levels}-new", rows, create=True)
     run("consume", levels, "--output", tmp_path / "a.parquet")
     run("produce", f"{levels}-file", "--file", tmp_path / "a.parquet")
-    with pytest.warns(
-        RuntimeWarning,
-        match="has 5 partitions, but the rows keep their _partition of a topic with 3",
-    ):
-        write(larger := topic_with(partitions=5), rows)
-    assert [places_in(admin, topic) for topic in (f"{levels}-new", f"{levels}-file", larger)] == [
-        java_places(3)
-    ] * 3
+    larger = topic_with(partitions=5)
+    with pytest.raises(ClientError, match=r"has 5 partitions, .* with 3, .* drop that column"):
+        write(larger, rows)
+    write(larger, rows.drop_columns("_partition"), partitioner="java")
+    assert places_in(admin, larger) == java_places(5)
+    admin.add_partitions(f"{levels}-new", total=5)
+    write(f"{levels}-new", rows)  # The rows return to their keys.
+    for topic in (f"{levels}-new", f"{levels}-file"):
+        assert places_in(admin, topic) == java_places(3)
     with pytest.warns(
         RuntimeWarning, match="only 2 partitions, so the keys choose the partitions of all rows"
     ):

@@ -6,7 +6,6 @@ import re
 import shlex
 import threading
 import time
-import warnings
 from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
@@ -15,7 +14,7 @@ from typing import Any
 import pytest
 
 import raftlog
-from raftlog import Admin, InvalidArgument, NotAuthorized, Record, Refused, Retry
+from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, Record, Refused, Retry
 from raftlog.clients.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.clients.records.due_times import due_ms_in
 from raftlog.clients.records.text.record_types import Consumed
@@ -238,9 +237,12 @@ def test_a_replay_first_says_how_to_run_waiting_jobs_once(
     reset = ("groups", "reset-offsets", "twice", "--to-earliest", "-b", cluster.bootstrap_servers)
     _, advice = run_here(*reset)
     assert plan_of(admin._brokers, "twice", {"to": "start"})[1] == advice.strip()
-    with warnings.catch_warnings(action="error"), pytest.raises(RuntimeWarning, match="1 delayed"):
+    with pytest.raises(ClientError, match=r"1 delayed job.*force=True"):
         admin.reset_offsets("twice", to="earliest")
+    assert "--yes" in run_here(*reset, "--execute", status=2)[1]
     assert admin.describe_group("twice").lag == 0
+    assert admin.reset_offsets("twice", to="earliest", force=True).replay_warning
+    admin.reset_offsets("twice", to="latest")
     follow(cluster, advice, "--yes")
     assert run_here(*reset, "--execute")[1] == ""
     monkeypatch.setenv(SKIP_VARIABLE, admin.describe_cluster().id)

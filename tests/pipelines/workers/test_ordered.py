@@ -19,14 +19,13 @@ from typing import Any
 import pytest
 
 import raftlog
-from raftlog import Admin, NotFound, Record, Reject
+from raftlog import Admin, ClientError, NotFound, Record, Refused, Reject
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import wall_ms
 from raftlog.clients.admin import holdups
 from raftlog.clients.admin.dead_letter_topics import ENABLE, TOPIC_NAME
 from raftlog.clients.admin.holdups import Holdup, Presence
-from raftlog.clients.admin.overtaking import partition_warnings
 from raftlog.clients.admin.queries.groups import commit_offsets, commits_of
 from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import NotAuthorized
@@ -301,7 +300,7 @@ def test_a_rejected_record_is_a_letter_that_can_be_retried(
     listing = run_here("groups", "dismiss-dead-letters", name, "--dry-run", "-b", service.servers)
     assert "Reject" in listing[0]
 
-    assert service.admin.retry_dead_letters(name).count == 1
+    assert service.admin.retry_dead_letters(name, force=True).count == 1
     service.drain(runs.append, value_type=int)  # It is rejected again.
     with service.running(runs.append):
         eventually(lambda: service.admin.describe_group(name).members)
@@ -432,7 +431,7 @@ def test_it_follows_a_late_topic_new_partitions_and_a_reset(
         eventually(lambda: service.admin.describe_group(service.name).members)
         service.send("a")
         service.wait_for("a")
-        service.admin.add_partitions(service.name, total=2)
+        service.admin.add_partitions(service.name, total=2, force=True)
         service.send("", "b")
         service.wait_for("ab")
         service.admin.delete_topics(service.name)
@@ -568,9 +567,11 @@ def test_more_partitions_say_first_what_they_would_overtake(service: Service) ->
     service.send("a")
     service.drain(service.note)
     service.send("bc")
-    assert not partition_warnings(service.admin._brokers, [name], 1)
-    with pytest.warns(RuntimeWarning, match="2 records left.*stop the producers"):
-        service.admin.add_partitions(name, total=2, validate_only=True)
+    with pytest.raises(Refused, match="already"):
+        service.admin.add_partitions(name, total=1)
+    with pytest.raises(ClientError, match=r"2 records left.*stop the producers.*force=True"):
+        service.admin.add_partitions(name, total=2)
+    assert service.admin.add_partitions(name, total=2, force=True, validate_only=True) == [name]
     add = f"raftlog topics add-partitions {name} --to 2"
     assert "--yes" in service.run(add, status=2)[1]
     assert service.run(f"{add} --yes")[1].count("overtake") == 1
@@ -584,8 +585,9 @@ def test_a_retry_first_gives_the_steps_that_keep_the_order(
     service.send("1a23")
     service.drain(lambda _: None, value_type=int)
     assert "reset-offsets" in service.findings()[0].meaning
-    with pytest.warns(RuntimeWarning, match="2 later offsets"):
+    with pytest.raises(ClientError, match=r"2 later offsets.*force=True.*--to-offset 1 "):
         service.admin.retry_dead_letters(service.name)
+    assert service.admin.retry_dead_letters(service.name, force=True).count == 1
     service.drain(service.note, value_type=int)  # The new letter comes from the retry topic.
     retry = f"raftlog groups retry-dead-letters {service.name}"
     assert "--yes" in service.run(retry, status=2)[1]
@@ -603,8 +605,17 @@ def test_no_replay_is_advised_for_a_deleted_original(service: Service) -> None:
     service.send("a1")
     service.drain(service.note, value_type=int)
     service.admin.delete_records(service.name, before_offset=1)
-    with pytest.warns(RuntimeWarning, match="a replay would miss them"):
-        assert service.admin.retry_dead_letters(service.name).count == 1
+    with pytest.raises(ClientError, match="a replay would miss them"):
+        service.admin.retry_dead_letters(service.name)
+    assert service.admin.retry_dead_letters(service.name, force=True).count == 1
+
+
+def test_a_retry_does_not_run_beside_a_waiting_record(service: Service) -> None:
+    service.send("a")
+    service.drain(service.note, value_type=int)
+    service.send("1")
+    with pytest.raises(ClientError, match="1 later offset"):
+        service.admin.retry_dead_letters(service.name)
 
 
 def test_a_stopping_worker_keeps_only_its_running_partition(

@@ -6,6 +6,6 @@ A letter is open until it is retried or dismissed. Start in admin.py.
     letters.py    the open letters of a group, and its position in the dead-letter topic
     originals.py  finds the job of a letter
     retrying.py   sends jobs to the retry topics
-    overtaking.py warns before a retry breaks the order of workers
+    overtaking.py says whether a retry would break the order of workers
     names.py      the retry topics, the group that stores the position, and the headers
 """

@@ -11,7 +11,7 @@ from raftlog.base.protocol.letter_headers import Header, job_headers
 from raftlog.base.text.display import counted, printable
 from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.admin.queries.groups import commits_of, is_ordered
-from raftlog.clients.admin.queries.offsets import EARLIEST, known_offsets
+from raftlog.clients.admin.queries.offsets import known_bounds
 from raftlog.clients.admin.retry_topics import retry_prefix
 from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError
@@ -29,8 +29,22 @@ REPLAY: Final = (
 )
 
 
-def retry_warnings(brokers: Brokers, letters: OpenLetters) -> list[str]:
-    """Return the lines of a warning if the group is ordered and has letters. Raises ClientError."""
+def refuse_overtaken(brokers: Brokers, letters: OpenLetters, *, consent: str) -> None:
+    """Raise ClientError if a retry would break the order. `consent` says how to retry anyway."""
+    if not (lines := retry_risks(brokers, letters)):
+        return
+    risk, *commands = lines
+    text = f"nothing was retried. {risk} To retry out of order, {consent}"
+    if commands:  # They come last, because the console shortens a long message.
+        text += f". These commands keep the order: {', '.join(f'`{each}`' for each in commands)}"
+    raise ClientError(text)
+
+
+def retry_risks(brokers: Brokers, letters: OpenLetters) -> list[str]:
+    """Return the risk of a retry for an ordered group, and then the commands that avoid it.
+
+    There is no risk if no record follows the originals of the letters. Raises ClientError.
+    """
     group = letters.group
     commits = {}
     with suppress(ClientError):  # Some brokers refuse this for a share group.
@@ -45,12 +59,18 @@ def retry_warnings(brokers: Brokers, letters: OpenLetters) -> list[str]:
                 firsts[key] = min(offset, firsts.get(key, offset))
     if not firsts:
         return []
-    passed = sum(max(0, commits[key].offset - offset - 1) for key, offset in firsts.items())
-    risk = (
-        f"Group {group} handles records in order, and has passed "
-        f"{counted(passed, 'later offset')} since its dead letters. {OUT_OF_ORDER}"
+    # The records that the group has yet to handle would run beside the retried ones.
+    starts, ends = known_bounds(brokers, list(firsts))
+    later_count = sum(
+        max(0, max(commits[key].offset, ends.get(key, 0)) - offset - 1)
+        for key, offset in firsts.items()
     )
-    starts = known_offsets(brokers, list(firsts), EARLIEST)
+    if not later_count:
+        return []
+    risk = (
+        f"Group {group} handles records in order, and its topics have "
+        f"{counted(later_count, 'later offset')} after its dead letters. {OUT_OF_ORDER}"
+    )
     if any(offset < starts.get(key, 0) for key, offset in firsts.items()):
         advice = (
             "Some originals are deleted, so a replay would miss them. Retry only if the handler "

@@ -1,7 +1,7 @@
 """Sends the rows of a table back to the partitions that they were read from.
 
 A new topic gets the partitions that the rows need. If an existing topic has too few, the keys
-choose the partitions instead, with a warning.
+choose the partitions instead, with a warning. If it has too many, the rows are refused.
 """
 
 from __future__ import annotations
@@ -13,12 +13,14 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.base.text.display import counted
 from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.client.errors import ClientError
 from raftlog.clients.client.session import Session
-from raftlog.clients.records.text.record_types import ANY_PARTITION, Record
+from raftlog.clients.records.text.record_types import ANY_PARTITION, Record, parts_of, records_in
 
 from .partitioners import java_partition, librdkafka_partition, partition_of
+from .recent_records import recent_records
 from .source_partitions import may_add_partitions, with_partitions
-from .topic_partitioner import KEYS_COMPARED_MIN
+from .topic_partitioner import KEYS_COMPARED_MIN, TopicPartitioner, partitioner_of
 
 if TYPE_CHECKING:
     from confluent_kafka import Producer
@@ -60,7 +62,9 @@ class Placement:
             (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
         partition_count = len(described.partitions)
         return self._warn_of_partitioner(
-            within(iter(records), topic, partition_count, self.warn), topic, partition_count
+            within(iter(records), session, topic, partition_count, self.warn),
+            topic,
+            partition_count,
         )
 
     def _warn_of_partitioner(
@@ -89,23 +93,32 @@ class Placement:
 
 
 def within(
-    records: Iterator[Record], topic: str, partition_count: int, warn: Callable[[str], None]
+    records: Iterator[Record],
+    session: Session,
+    topic: str,
+    partition_count: int,
+    warn: Callable[[str], None],
 ) -> Iterator[Record]:
     """Yield the records for a topic with this number of partitions.
 
     If the first records need more partitions, the keys choose for all records, so that no key is
     split. If only a later record needs more, the keys choose only for records like that one.
+
+    Raises ClientError if the first records are from another topic with fewer partitions.
     """
     ahead = first_of(records)
     needed_count = 1 + max((record.partition for record in ahead), default=ANY_PARTITION)
     is_kept = needed_count <= partition_count
     partitions = counted(partition_count, "partition")
     if is_kept and _are_hashed(ahead, needed_count) and not _are_hashed(ahead, partition_count):
-        warn(
-            f"{topic} has {partitions}, but the rows keep their _partition of a topic with "
-            f"{needed_count}; "
-            "other producers will send these keys elsewhere, unless you drop that column"
-        )
+        # If the topic's own keys are out of place too, the rows may return to where they were.
+        recent = recent_records(session, topic)
+        if not partitioner_of(topic, recent, partition_count, is_compacted=True).refusal:
+            raise ClientError(
+                f"{topic} has {partitions}, but the rows have their _partition from a topic with "
+                f"{needed_count}, so other producers would send these keys elsewhere. To let the "
+                "keys choose, drop that column, or give the command --partition -1"
+            )
     has_warned = False
     for record in chain(ahead, records):
         if record.partition >= partition_count and not has_warned:
@@ -119,6 +132,23 @@ def within(
             yield record
         else:
             yield record._replace(partition=ANY_PARTITION)
+
+
+def with_whole_keys(
+    records: Iterable[Record], keys: TopicPartitioner, *, may_read_ahead: bool
+) -> Iterator[Record]:
+    """Return the records. The iterator raises ClientError before a key that would be split.
+
+    It checks each chunk as a whole. With `may_read_ahead`, so it does with the first records.
+    """
+
+    def checked(rest: Iterator[Record]) -> Iterator[Record]:
+        ahead = first_of(rest) if may_read_ahead else []
+        for group in chain([ahead], (list(records_in([part])) for part in parts_of(rest))):
+            keys.check(group)
+            yield from group
+
+    return checked(iter(records)) if keys.refusal else iter(records)
 
 
 def first_of(records: Iterator[Record]) -> list[Record]:

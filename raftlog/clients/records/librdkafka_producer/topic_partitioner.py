@@ -2,58 +2,59 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from raftlog.clients.client.errors import ClientError
 from raftlog.clients.records.text.record_types import ANY_PARTITION, Record
 
-from .partitioners import BY_CLIENT, DEFAULT, partition_of
+from .partitioners import BY_CLIENT, DEFAULT, SPLIT_KEY_ADVICE, partition_of
 from .recent_records import Recent
 
 USUAL: Final = BY_CLIENT[DEFAULT]
 NAMES: Final = {USUAL: DEFAULT, BY_CLIENT["java"]: "java", "fnv1a_random": "fnv1a_random"}
 KEYS_COMPARED_MIN: Final = 10  # Fewer keys may agree with a partitioner by chance.
 KEY_BYTES_MAX: Final = 4096  # Hashing longer keys would delay the first record.
-STRAY_SHARE_MAX: Final = 0.1  # A few keys that were placed by hand deserve no warning.
+STRAY_SHARE_MAX: Final = 0.1  # A few keys that were placed by hand do not stop a writer.
 ALL_CODES: Final = 2**32  # With this many partitions, the partition of a key is its hash code.
 
 
 class TopicPartitioner(NamedTuple):
-    """The partitioner for a topic, by librdkafka's name."""
+    """The partitioner for a topic, by librdkafka's name, and the keys that it would split."""
 
     name: str = USUAL
     has_keys: bool = False  # False if the topic has shown no key, so that the name is the default.
-    warning: str = ""
+    refusal: str = ""  # Why keys may be split, and how to continue.
+    # The keys that are refused. None stands for all keys.
+    refused_keys: frozenset[bytes] | None = frozenset()
 
-    def with_warning(
-        self, records: Iterable[Record], warn: Callable[[str], None]
-    ) -> Iterator[Record]:
-        """Return the records, and warn at the first one whose key chooses its partition."""
-
-        def watched() -> Iterator[Record]:
-            rest = iter(records)
-            for record in rest:
-                if is_placed_by_key(record):
-                    warn(self.warning)
-                    yield record
-                    break
-                yield record
-            yield from rest
-
-        return watched() if self.warning else iter(records)
+    def check(self, records: Iterable[Record]) -> None:
+        """Raise ClientError if the partitioner would split the key of one of these records."""
+        keys = self.refused_keys
+        for record in records:
+            if is_placed_by_key(record) and (keys is None or record.key in keys):
+                raise ClientError(self.refusal)
 
 
 class _Place(NamedTuple):
     code: int  # The hash code of a key.
     partition: int
+    key: bytes
 
 
 def is_placed_by_key(record: Record) -> bool:
     return record.key is not None and record.partition == ANY_PARTITION
 
 
-def partitioner_of(topic: str, recent: Recent, partition_count: int) -> TopicPartitioner:
-    """Return the partitioner that explains the partitions of the keys. The default wins a tie."""
+def partitioner_of(
+    topic: str, recent: Recent, partition_count: int, *, is_compacted: bool = False
+) -> TopicPartitioner:
+    """Return the partitioner that explains the partitions of the keys. The default wins a tie.
+
+    If none does, a compacted topic refuses all keys, because any old value would stay for ever.
+    Another topic refuses the recent keys that would move, unless partitions were added: keys are
+    then meant to move.
+    """
     keys = _keys_in(recent)
     if not keys:
         return TopicPartitioner()
@@ -69,16 +70,24 @@ def partitioner_of(topic: str, recent: Recent, partition_count: int) -> TopicPar
 
     earlier = (name for name in candidates if _fits_fewer(strays[name], partition_count))
     if name := next(earlier, ""):
+        if not is_compacted:
+            return TopicPartitioner(name, has_keys=True)
         problem = "its recent keys were written before partitions were added"
     else:
         # A hash explains one key in `partition_count` by chance. Demand half of the others.
         name = best if stray_share < (1 - 1 / partition_count) / 2 else USUAL
         problem = "no single partitioner explains the partitions of its recent keys"
-    warning = (
-        f"{topic}: {problem}, so a key may get another partition than its earlier records. "
-        f"Using the partitioner {NAMES[name]}; name a partitioner to avoid this warning"
+    if not has_many:
+        return TopicPartitioner(name, has_keys=True)
+    refusal = (
+        f"{topic}: {problem}, so a key would get another partition than its earlier records. "
+        f"To write anyway, name your producers' partitioner, such as --partitioner {NAMES[name]}, "
+        "or `partitioner` in Python or in the client properties"
     )
-    return TopicPartitioner(name, has_keys=True, warning=warning if has_many else "")
+    if is_compacted:
+        refusal += f". Compaction then keeps the old values too. {SPLIT_KEY_ADVICE}"
+    moving = None if is_compacted else frozenset(place.key for place in strays[name])
+    return TopicPartitioner(name, has_keys=True, refusal=refusal, refused_keys=moving)
 
 
 def _keys_in(recent: Recent) -> set[tuple[bytes, int]]:
@@ -99,7 +108,7 @@ def _strays(
     keys: Iterable[tuple[bytes, int]], partitioner: str, partition_count: int
 ) -> list[_Place]:
     """Return the keys that the partitioner would send to another partition."""
-    places = (_Place(partition_of(key, ALL_CODES, partitioner) or 0, at) for key, at in keys)
+    places = (_Place(partition_of(key, ALL_CODES, partitioner) or 0, at, key) for key, at in keys)
     return [place for place in places if place.code % partition_count != place.partition]
 
 

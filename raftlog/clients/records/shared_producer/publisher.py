@@ -59,26 +59,17 @@ SLOW_S: Final = 0.5  # A waiting call checks this often whether the cluster stil
 class Publisher:
     """What the calls to one cluster share. Any thread and any event loop may use it."""
 
-    def __init__(
-        self,
-        brokers: Brokers,
-        warn: Callable[[str], None],
-        warn_of_keys: Callable[[str], None] | None = None,
-    ) -> None:
-        """`warn` gets the client properties that producers ignore.
-
-        `warn_of_keys` gets the warning that keys may be split. The default is `warn`.
-        """
-        self._warn_of_keys = warn_of_keys or warn
+    def __init__(self, brokers: Brokers, warn: Callable[[str], None]) -> None:
+        """`warn` gets the client properties that producers ignore."""
         # By a topic's name and id. A writer that changed its partitioner would split its own keys.
-        self.partitioners: dict[tuple[str, UUID], str] = {}
+        self.partitioners: dict[tuple[str, UUID], TopicPartitioner] = {}
         self.brokers = brokers
         self._warn = warn
         self.begin_in_process()
         _all.add(self)
 
     def __reduce__(self) -> tuple[type[Publisher], tuple[object, ...]]:
-        return type(self), (self.brokers, self._warn, self._warn_of_keys)
+        return type(self), (self.brokers, self._warn)
 
     def begin_in_process(self) -> None:
         """Begin without threads and locks. A forked child must not use those of its parent."""
@@ -140,14 +131,14 @@ class Publisher:
             self._styles[key] = style
         return style
 
-    def keep_partitioner(self, topic: Topic, found: TopicPartitioner) -> str:
+    def keep_partitioner(self, topic: Topic, found: TopicPartitioner) -> TopicPartitioner:
         """Return the partitioner for all later keys of a topic. The first that is found stays."""
-        key = (topic.name, topic.layout.topic_id)
         if len(self.partitioners) >= TOPICS_MAX:
             self.partitioners.clear()
-        if found.warning and key not in self.partitioners:
-            self._warn_of_keys(found.warning)
-        return self.partitioners.setdefault(key, found.name)
+        return self.partitioners.setdefault((topic.name, topic.layout.topic_id), found)
+
+    def forget_partitioner(self, topic: Topic) -> None:
+        self.partitioners.pop((topic.name, topic.layout.topic_id), None)
 
 
 class Misfit(NamedTuple):
@@ -231,7 +222,10 @@ class Call:
 
         def ask() -> TopicPartitioner:
             recent = recent_records(topic.session, topic.name)
-            return partitioner_of(topic.name, recent, topic.limits.partition_count)
+            limits = topic.limits
+            return partitioner_of(
+                topic.name, recent, limits.partition_count, is_compacted=limits.is_compacted
+            )
 
         key = ("partitioner", topic.name, topic.layout.topic_id)
         return await self.look_up(key, ask, since_s=since_s)
@@ -271,12 +265,13 @@ class Call:
         format, partitioner = self.publisher.style_of(self.options)
         topic = self._topic or await self.topic()
         if partitioner is None:
-            partitioner = self.publisher.partitioners.get((topic.name, topic.layout.topic_id))
-        if partitioner is None:
-            partitioner = USUAL
-            if topic.limits.partition_count > 1 and _needs_partitioner(topic, records):
-                found = await self.find_partitioner(topic, since_s=self.started_s)
-                partitioner = self.publisher.keep_partitioner(topic, found)
+            kept = self.publisher.partitioners.get((topic.name, topic.layout.topic_id))
+            if kept is not None and not kept.refusal:
+                partitioner = kept.name
+            elif topic.limits.partition_count > 1 and _needs_partitioner(topic, records):
+                partitioner = await self._checked_partitioner(topic, kept, records)
+            else:
+                partitioner = USUAL
         delivery = Delivery(
             topic,
             records,
@@ -310,6 +305,20 @@ class Call:
             self._producer.cancel(delivery)
             raise
         return delivery
+
+    async def _checked_partitioner(
+        self, topic: Topic, kept: TopicPartitioner | None, records: Sequence[Record]
+    ) -> str:
+        """Return the partitioner of a topic. Raises ClientError if it would split a key."""
+        if kept is not None:
+            with suppress(ClientError):
+                kept.check(records)
+                return kept.name
+            self.publisher.forget_partitioner(topic)  # The keys may have been repaired since.
+        found = await self.find_partitioner(topic, since_s=self.started_s)
+        kept = self.publisher.keep_partitioner(topic, found)
+        kept.check(records)
+        return kept.name
 
     async def _wait_for(self, turn: Turn) -> None:
         """Wait for the earlier calls. The progress of a long one restarts the limit."""

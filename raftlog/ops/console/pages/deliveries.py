@@ -25,7 +25,7 @@ from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError, InvalidArgument
 from raftlog.clients.records.dead_letters.letters import OpenLetters, Position, open_letters
 from raftlog.clients.records.dead_letters.names import HEADER
-from raftlog.clients.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY
+from raftlog.clients.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY, refuse_overtaken
 from raftlog.clients.records.dead_letters.retrying import Retry
 from raftlog.clients.records.text.record_types import Consumed
 from raftlog.clients.records.waiting_jobs import WaitingJob
@@ -181,7 +181,9 @@ async def close_letters(request: Request) -> Response:
     path = f"/groups/{path_part(name)}"
     try:
         if fields.get("action") == "retry":
-            return done(path, await cluster.do(retry, name, fields.get("end", "")))
+            return done(
+                path, await cluster.do(retry, name, fields.get("end", ""), "force" in fields)
+            )
         return done(path, await cluster.do(dismiss, name, fields.get("end", "")))
     except ClientError as error:
         return done(path, problem=str(error))
@@ -199,9 +201,12 @@ def shown_letters(brokers: Brokers, group: str, end: str) -> OpenLetters:
     return letters
 
 
-def retry(brokers: Brokers, group: str, end: str) -> str:
+def retry(brokers: Brokers, group: str, end: str, force: bool) -> str:
     """Retry the letters that the user has seen. Returns what was done. Raises ClientError."""
-    result = Retry(brokers, shown_letters(brokers, group, end))
+    letters = shown_letters(brokers, group, end)
+    if not force:
+        refuse_overtaken(brokers, letters, consent='tick "even out of order"')
+    result = Retry(brokers, letters)
     result.run()
     text = f"retried {counted(result.count, 'dead letter')}"
     if result.lost:

@@ -22,6 +22,7 @@ from raftlog.clients.admin.topics import TopicAdmin, delete_topics, limits_of_ne
 from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused
 from raftlog.clients.client.pairs import parse_pairs
+from raftlog.pipelines.pipeline.partitions import PartitionAdmin, partition_risks
 
 from ..page import check_confirmed, cluster_of, done, form_of, if_possible, path_part, render
 from ..shown import Outdated, check_unchanged, fingerprint, topic_ids
@@ -78,12 +79,18 @@ async def add_partitions(request: Request) -> Response:
     path = f"/topics/{path_part(topic)}/partitions"
     try:
         count = number_of(fields, "count") or 0
-        await cluster_of(request).do(
-            lambda brokers: connect(TopicAdmin, brokers).add_partitions(topic, total=count)
-        )
+        await cluster_of(request).do(grow, topic, count, "force" in fields)
     except ClientError as error:
         return done(path, problem=str(error))
     return done(path, f"{topic} has {counted(count, 'partition')} now")
+
+
+def grow(brokers: Brokers, topic: str, count: int, force: bool) -> None:
+    """Raises ClientError."""
+    if not force and (risks := partition_risks(brokers, [topic], count)):
+        consent = 'no partitions are added unless you tick "even if readers depend on the keys"'
+        raise ClientError(f"{consent}. {' '.join(risks)}")
+    connect(PartitionAdmin, brokers).add_partitions(topic, total=count, force=True)
 
 
 class Contents(NamedTuple):

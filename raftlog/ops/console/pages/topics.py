@@ -11,7 +11,6 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.admin.overtaking import partition_warnings
 from raftlog.clients.admin.queries.archive import tiered_among
 from raftlog.clients.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.clients.admin.topics import TopicAdmin, TopicDescription, TopicSummary
@@ -163,7 +162,6 @@ async def partitions(request: Request) -> Response:
         "pages/partitions.html",
         topic={"topic": name},
         places=places,
-        order_warnings=await cluster.known(("overtaking", name), partition_warnings, [name]),
         partitions=topic.partitions,
         nodes=nodes,
         evidence=evidence,

@@ -218,8 +218,8 @@ class Target(Output):
         if "compact" in configs.get("cleanup.policy", ""):
             count = min(count, position.facts.key_partitions or count)
         found = partitioner_of(self._name, recent_records(session, self._name), count)
-        if found.warning and self._options.key and not position.facts.step:
-            self._events.warn(found.warning)
+        if found.refusal and self._options.key and not position.facts.step:
+            self._events.warn(found.refusal)
         return found.name
 
     def _new_writer(self, timeout_s: int) -> TransactionalWriter:

@@ -565,6 +565,22 @@ def test_the_partitioner_places_the_keys(
     assert found == {b"%d" % number: partition_of(b"%d" % number, 3) for number in range(20)}
 
 
+def test_a_key_that_would_be_split_waits_for_a_named_partitioner(
+    cluster: Cluster, brokers: Brokers, admin: Admin
+) -> None:
+    client = Client("grown")
+    admin.create_topic(client.topic, partitions=3, configs={"cleanup.policy": "compact"})
+    admin.produce(client.topic, [Record("1", key=str(key), partition=0) for key in range(20)])
+    body = json.dumps({"records": [{"key": 1, "value": {}}]}).encode()
+    header = "Content-Type: application/vnd.kafka.json.v2+json"
+    with running(cluster, client):
+        assert client.post(body, header) == 503
+        eventually(lambda: "--partitioner" in str(read_status(brokers, client.topic)))
+    with running(cluster, client, partitioner=["librdkafka"]):
+        assert client.post(body, header) == 200
+    assert len(cluster.records(client.topic)) == 21
+
+
 def test_the_advice_mends_a_changed_secret_and_a_deleted_topic(
     cluster: Cluster, brokers: Brokers, admin: Admin, tmp_path: Path
 ) -> None:

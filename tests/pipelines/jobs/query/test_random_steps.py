@@ -96,7 +96,9 @@ class Trial:
         self._bursts_left -= 1
         if self._random.random() < 0.1:
             self._clicks.partition_count += 1
-            pipeline.admin.add_partitions(pipeline.source, total=self._clicks.partition_count)
+            pipeline.admin.add_partitions(
+                pipeline.source, total=self._clicks.partition_count, force=True
+            )
         if self._random.random() < 0.3:
             self._send_aborted([each for each in self._clicks.take(5) if each.partition < 3])
         pipeline.send(*self._clicks.take(self._random.randint(1, 60)))

@@ -147,7 +147,7 @@ def test_a_view_keeps_its_rows_through_the_repair_of_the_manual(
     command = "select _key, n from {topic}", "--latest", pipeline.source
     pipeline.send(*(Record({"n": 1}, key=key, partition=0, timestamp_ms=1) for key in "abc"))
     pipeline.run(*command)
-    _, warning = run_here("topics", "add-partitions", pipeline.source, "--to", "4")
+    _, warning = run_here("topics", "add-partitions", pipeline.source, "--to", "4", "--yes")
     assert f"is read by key by job {pipeline.target}" in " ".join(warning.split())
 
     pipeline.send(Record({"n": 2}, key="a", partition=3), Record(None, key="b", partition=3))
@@ -170,7 +170,7 @@ def test_producers_with_event_times_continue_after_the_repair(
 
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", pipeline.servers)
     send(1, time_ms=1000)
-    pipeline.admin.add_partitions(pipeline.source, total=5)
+    pipeline.admin.add_partitions(pipeline.source, total=5, force=True)
     if is_split:
         send(2, time_ms=3000)
     repair_split_keys(pipeline.source)
@@ -210,7 +210,9 @@ def test_the_advice_for_moved_keys_works(names: Pipeline, monkeypatch: pytest.Mo
     monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", names.servers)
     connection = "-b", names.servers
     names.send(row("b", name="Bo"))
-    _, warning = run_here("topics", "add-partitions", names.source, "--to", "2", *connection)
+    add = "topics", "add-partitions", names.source, "--to", "2", *connection
+    _, warning = run_here(*add, status=2)
+    run_here(*add, "--yes")
     assert SPLIT_KEY_ADVICE in " ".join(warning.split())
     moved = Record({"name": "Anna"}, key="a", partition=1)
     names.send(moved, Record(None, key="b", partition=1))
