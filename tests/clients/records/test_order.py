@@ -236,7 +236,9 @@ def test_an_idle_writer_learns_of_partitions_while_they_are_added(admin: Admin, 
     admin.produce(topic, [record])
     with (
         mock.patch.object(TopicChanges, "note"),
-        mock.patch("raftlog.clients.admin.topics.wait_for_writers", lambda: eventually(is_known)),
+        mock.patch(
+            "raftlog.pipelines.pipeline.partitions.wait_for_writers", lambda: eventually(is_known)
+        ),
     ):
         admin.add_partitions(topic, total=8)
     assert admin.produce(topic, [record]).end_offsets == {librdkafka_partition(b"a", 8): 1}
