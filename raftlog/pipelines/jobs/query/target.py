@@ -215,9 +215,10 @@ class Target(Output):
         count = partition_count_of(self._client.brokers, self._name)
         if count <= 1:  # It is 0 if this broker does not know the new topic yet.
             return USUAL
-        if "compact" in configs.get("cleanup.policy", ""):
+        if is_compacted := "compact" in configs.get("cleanup.policy", ""):
             count = min(count, position.facts.key_partitions or count)
-        found = partitioner_of(self._name, recent_records(session, self._name), count)
+        recent = recent_records(session, self._name)
+        found = partitioner_of(self._name, recent, count, is_compacted=is_compacted)
         if found.refusal and self._options.key and not position.facts.step:
             self._events.warn(found.refusal)
         return found.name
