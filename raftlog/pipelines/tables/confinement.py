@@ -1,6 +1,7 @@
 """A sandbox for the queries of users who have no rights on this machine.
 
-Such a query can't reach a file or a network address, and can't change a setting.
+Such a query can't reach a file or a network address, and can't change a setting. Only its
+time zone stays open, because that is known only once its topics are.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ def confine(database: Any, *, memory_bytes_max: int) -> None:
         "allow_persistent_secrets = false",
         "enable_external_access = false",
         "disabled_filesystems = 'LocalFileSystem'",
-        # This comes last, because no setting can be changed after it.
+        "allowed_configs = ['TimeZone']",
+        # This comes last, because no other setting can be changed after it.
         "lock_configuration = true",
     ):
         database.execute(f"set {setting}").fetchall()

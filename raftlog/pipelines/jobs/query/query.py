@@ -46,8 +46,8 @@ from raftlog.pipelines.tables.sql.csv import FileView, with_bignums_as_text
 from raftlog.pipelines.tables.sql.engine import NO_COLUMN, OFFLINE
 from raftlog.pipelines.tables.sql.files import file_calls
 from raftlog.pipelines.tables.sql.other_answers import (
-    children_warnings,
     declaration_warnings,
+    refuse_lacking_children,
     zone_warning,
 )
 from raftlog.pipelines.tables.sql.scopes import Column, columns_of
@@ -368,8 +368,7 @@ class Query:
         if self.zone_note and not options.time_zone:
             raise OtherAnswer(f"{self.zone_note}. To compute in UTC, give --time-zone UTC")
         of_tables = {name: each for name, each in definitions.items() if name in self.tables}
-        if lacking := dict(children_warnings(nodes, of_tables, after_edit=options.after_edit)):
-            raise OtherAnswer(". ".join(lacking.values()))
+        refuse_lacking_children(nodes, of_tables, after_edit=options.after_edit)
         self._definitions = definitions
         if self.zone_note and self.zone_note != known:
             self._warn(LogOnly(self.zone_note))

@@ -14,8 +14,8 @@ from raftlog.pipelines.jobs.query.named_topics import parsed
 from raftlog.pipelines.jobs.query.options import UTC
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.sql.other_answers import (
-    children_warnings,
     has_all_children,
+    lacking_children,
     zone_warning,
 )
 from raftlog.pipelines.tables.sql.short_names import ShortNames, with_other_tables
@@ -45,7 +45,7 @@ def question_for(
     }
     full_text = ShortNames(topics, has_files=False).in_query(text, parsed(text, topics))
     nodes = parsed(full_text, topics).nodes
-    warnings = [warning for _, warning in children_warnings(nodes, definitions)]
+    warnings = list(lacking_children(nodes, definitions))
     way_to = "change the view to --time-zone {}, and accept that change".format
     asked_zone = view_zone or UTC
     if warning := zone_warning(nodes, definitions, zone=asked_zone, way_to=way_to):

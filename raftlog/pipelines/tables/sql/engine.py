@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import re
 import tempfile
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from datetime import datetime
@@ -28,7 +28,6 @@ import pyarrow.dataset as ds
 from raftlog.base.extras import require_version
 from raftlog.clients.client.errors import ClientError, InvalidArgument
 from raftlog.clients.client.progress import OnProgress
-from raftlog.clients.records.captured.definitions import Definition
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.declared_types import text_of_place
 from raftlog.pipelines.pipeline.results import has_versions
@@ -54,7 +53,7 @@ from ..usual_types import respelled
 from . import text as sql_text
 from .captured.queries import Captured
 from .csv import FileView, with_bignums_as_text
-from .other_answers import children_warnings, declaration_warnings, zone_warning
+from .other_answers import declaration_warnings, refuse_lacking_children, zone_of_databases
 from .overflow import (
     HELD_BYTES_MAX,
     OVERFLOW,
@@ -68,7 +67,6 @@ from .overflow import (
 from .scopes import Column, columns_of
 from .short_names import ShortNames
 from .tables import (
-    Tables,
     check_doubts,
     converted_text,
     register_views,
@@ -260,7 +258,6 @@ def _attempt(
         thread = stack.enter_context(closing(QueryThread(cancel=cancel, check=check)))
         with scans.own_errors():
             database.execute("set enable_progress_bar = false").fetchall()
-            _check_time_zone(database, scans.warn)
             if confined_bytes is not None:
                 confine(database, memory_bytes_max=confined_bytes)
             text = _prepare(client, database, request, widened, scans, spill)
@@ -376,7 +373,12 @@ def _prepare(
         opened.append(TopicDataset(table, scans, is_latest=topic.name in (*latest, *latest_rows)))
 
     described = {name: each for name, each in definitions.items() if each is not None}
-    _warn_of_other_answers(database, tables, described, latest_rows, scans.warn)
+    of_rows = {name: each for name, each in described.items() if name in latest_rows}
+    refuse_lacking_children(tables.nodes, of_rows)
+    if zone := zone_of_databases(tables.nodes, described, latest_rows):
+        database.execute("set TimeZone = ?", [zone]).fetchall()
+    else:
+        _check_time_zone(database, scans.warn)
     for warning in declaration_warnings(described, wanted, latest_rows):
         scans.warn(warning)
     usual_types = {view.file: view.usual_types for view in views}
@@ -403,24 +405,6 @@ def _prepare(
             if usual.is_in_result and request.is_saved and not isinstance(usual, TextNumber):
                 scans.warn(f"{name}: {usual.warning_for_copy(place, wanted[name].option)}")
     return text
-
-
-def _warn_of_other_answers(
-    database: Any,
-    tables: Tables,
-    definitions: Mapping[str, Definition],
-    latest_rows: Sequence[str],
-    warn: Callable[[str], None],
-) -> None:
-    if not definitions:
-        return
-    ((zone,),) = database.execute("select current_setting('TimeZone')").fetchall()
-    way_to = "run it with the environment variable TZ={}".format
-    if warning := zone_warning(tables.nodes, definitions, zone=zone, way_to=way_to):
-        warn(warning)
-    of_rows = {name: each for name, each in definitions.items() if name in latest_rows}
-    for _, warning in children_warnings(tables.nodes, of_rows):
-        warn(warning)
 
 
 def _register(

@@ -1,11 +1,9 @@
-"""A query says so if PostgreSQL computes in another time zone, or reads a table's children."""
+"""A query has PostgreSQL's time zone, and the rows of a table's children, or it is refused."""
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
-import sys
+from types import SimpleNamespace
 from typing import Any
 
 import duckdb
@@ -16,6 +14,10 @@ from raftlog import Admin
 from raftlog.clients.records.captured.time_zones import is_same_zone
 from raftlog.pipelines.jobs.capture.time_zone import read_time_zone
 from raftlog.pipelines.jobs.query.named_topics import parsed
+from raftlog.pipelines.tables.client import TableClient
+from raftlog.pipelines.tables.sql import engine
+from raftlog.pipelines.tables.sql.captured.queries import OtherAnswer
+from raftlog.pipelines.tables.sql.other_answers import zone_of_databases
 from raftlog.pipelines.tables.sql.zone_use import depends_on_zone
 from tests.pipelines.jobs.capture.captures import Pipeline
 from tests.pipelines.jobs.capture.databases import Database
@@ -157,7 +159,7 @@ def job_of(pipeline: Pipeline, name: str) -> Any:
         return next(each for each in admin.list_jobs() if each.name == name)
 
 
-def test_a_query_warns_of_the_zone_of_its_database(pipeline: Pipeline) -> None:
+def test_a_query_has_the_zone_of_its_database(pipeline: Pipeline) -> None:
     name = f"{pipeline.database.name}_days"
     pipeline.database.run(
         "CREATE TABLE orders (id int PRIMARY KEY, created timestamptz)",
@@ -185,17 +187,39 @@ def test_a_query_warns_of_the_zone_of_its_database(pipeline: Pipeline) -> None:
     assert "--time-zone CET" in pipeline.command(*days, status=2)
     assert "zone" not in pipeline.command(*days, *advice.split())
 
-    def once(zone: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "raftlog_cli", "-b", pipeline.servers, *query]
-        variables = os.environ | {"TZ": zone}
-        return subprocess.run(command, env=variables, capture_output=True, text=True, check=True)
+    assert pipeline.command(*query, "--format=csv").split() == ['"day","n"', '"2024-05-01",2']
 
-    advised = once(re.search(r"TZ=(\S+)", once("UTC").stderr)[1])
-    assert "zone" not in advised.stderr
-    assert "04-30" not in advised.stdout
+    def zone_of(text: str, **options: Any) -> str:
+        text = f"select current_setting('TimeZone') from {text} limit 1"
+        with (
+            TableClient(pipeline.servers) as client,
+            engine.query(client, text, warn=pytest.fail, **options) as rows,
+        ):
+            return str(rows.read_all()[0][0])
+
+    events = f'"{pipeline.topic("orders")}"'
+    assert zone_of(events, latest_rows=[pipeline.topic("orders")], confined_bytes=2**28) == "CET"
+    assert zone_of(f"{events} where after.created is not null") == "CET"
+    assert zone_of(f"{events} where _timestamp > '2024-05-01'") != "CET"
 
 
-def test_a_view_of_a_parent_without_its_children_is_refused(pipeline: Pipeline) -> None:
+@pytest.mark.parametrize("zones", [["UTC+2:30"], ["UTC", "Asia/Tokyo"]])
+def test_a_query_that_runs_once_needs_one_zone_with_a_name(zones: list[str]) -> None:
+    created = SimpleNamespace(name="created", field="created", type="timestamp with time zone")
+    definitions: Any = {
+        zone: SimpleNamespace(time_zone=zone, database="shop", columns=[created]) for zone in zones
+    }
+
+    def zone_for(value: str) -> str | None:
+        return zone_of_databases(parsed(f"select {value} from a", ["a"]).nodes, definitions, zones)
+
+    assert zone_for("max(created)") is None
+    with pytest.raises(OtherAnswer, match="depends on the time zone") as refusal:
+        zone_for("created::date")
+    assert zone_for(str(refusal.value).split("`")[1]) is None
+
+
+def test_a_query_of_a_parent_without_its_children_is_refused(pipeline: Pipeline) -> None:
     name = f"{pipeline.database.name}_total"
     pipeline.database.run("CREATE TABLE logs (id int PRIMARY KEY); INSERT INTO logs VALUES (1)")
     pipeline.capture("public.*")
@@ -211,8 +235,10 @@ def test_a_view_of_a_parent_without_its_children_is_refused(pipeline: Pipeline) 
     pipeline.capture("public.logs")
     assert "Once each is captured" in pipeline.command("sql", text, *tables, *into, status=2)
     pipeline.capture("public.*")
-    assert "inherit" in pipeline.command("sql", text, *tables)
+    assert "inherit" not in pipeline.command("sql", "describe logs", *tables)
     refusal = pipeline.command("sql", text, *tables, *into, status=2)
+    once = pipeline.command("sql", text, *tables, status=2)
+    assert re.search("`.*`", once)[0] in refusal
     assert "inherit" in pipeline.command("jobs", "verify", name, "--query", text, status=1)
 
     union, children = re.search(
@@ -223,6 +249,6 @@ def test_a_view_of_a_parent_without_its_children_is_refused(pipeline: Pipeline) 
     assert "inherit" not in pipeline.command("sql", text, *tables, *into, "--accept-change")
     assert not job_of(pipeline, name).problems
     middle = f"{text} where id in (select id from may)"
-    assert "inherit from public.may" in " ".join(pipeline.command("sql", middle, *tables).split())
+    assert "inherit from public.may" in pipeline.command("sql", middle, *tables, status=2)
     assert pipeline.command("sql", text, *tables, "--format=csv").split() == ['"n"', "3"]
     assert "equal" in pipeline.command("jobs", "verify", name, "--query", text)
