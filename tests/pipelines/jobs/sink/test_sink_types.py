@@ -606,7 +606,7 @@ def test_the_first_key_decides(
 
 @pytest.mark.usefixtures("old_tables")
 @pytest.mark.soak_except(lake="iceberg")
-def test_a_large_table_keeps_its_columns(
+def test_a_large_table_keeps_its_names_and_types_its_lists(
     lake: Lake, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
     topic = topic_with('{"tags": [], "sizes": []}')
@@ -622,14 +622,32 @@ def test_a_large_table_keeps_its_columns(
     admin.produce(topic, ['{"tags": ["a"], "sizes": [1]}'])
     notes = lake.notes(topic)
     assert "has renamed old to new" in notes
-    assert "sizes[] has strings" in notes
-    assert "rewriting" not in notes
     assert (
         lake.column("old")[1],
         lake.column("new")[2],
         lake.column("tags")[3],
         lake.column("sizes")[3],
-    ) == (1, 2, ["a"], ["1"])
+    ) == (1, 2, ["a"], [1])
+
+
+@pytest.mark.usefixtures("old_tables")
+def test_words_for_no_value_do_not_make_a_column_of_text(
+    lake: Lake, topic_with: TopicWith, admin: Admin
+) -> None:
+    first = {"price": "n/a", "at": {"sizes": ["", "NULL"]}, "code": "n/a", "name": "NA"}
+    topic = topic_with(json.dumps(first), '{"code": "007"}')
+    lake.sink(topic)
+    later = [
+        {"price": 9, "at": {"sizes": [2**64 + 1]}, "code": 8, "name": 1},
+        {"price": 10.5, "name": "Peru"},
+        {"price": "n/a"},
+    ]
+    admin.produce(topic, map(json.dumps, later))
+    lake.sink(topic)
+    assert lake.column("price") == [None, None, 9, 10.5, None]
+    assert lake.column("at")[:3] == [{"sizes": [None, None]}, None, {"sizes": [2**64 + 1]}]
+    assert lake.column("code") == ["n/a", "007", "8", None, None]
+    assert lake.column("name") == ["NA", None, "1", "Peru", None]
 
 
 @pytest.mark.parametrize("declared", ["cost", "price"])

@@ -17,11 +17,12 @@ import pyarrow as pa
 from raftlog.clients.client.errors import ClientError
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
-from raftlog.pipelines.tables.columns import HEADERS
+from raftlog.pipelines.tables.columns import HEADERS, OF_RECORD, distinct
 from raftlog.pipelines.tables.declared import Wanted, as_option
+from raftlog.pipelines.tables.formats.inference import Guess
 from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
-from raftlog.pipelines.tables.formats.places import simple_types, type_at
-from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
+from raftlog.pipelines.tables.formats.places import simple_types, type_at, values_at, with_type_at
+from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE, Type, is_number
 
 from ..stores.layout import Layout
 from ..stores.store import Store
@@ -119,7 +120,7 @@ class ColumnChoice:
 
         misfits = list(self._reader.misfits(raw, rows))
         for _ in range(WIDENINGS_MAX):
-            if not self._widen(misfits):
+            if not self._widen(misfits, rows):
                 break
             rows = self._reader.table.decoded(raw)
             misfits = list(self._reader.misfits(raw, rows))
@@ -167,7 +168,7 @@ class ColumnChoice:
     def _grow(self, growth: Growth) -> None:
         """Adopt the best layout if it needs no rewrite or the table allows one.
 
-        Otherwise, only add columns.
+        Otherwise, add columns, and give a type to the lists that were always empty.
         """
         fields_before = self._reader.layout.values.type
         needs_rewrite = growth.best != growth.additive
@@ -175,7 +176,8 @@ class ColumnChoice:
             self._adopt(growth.best)
             not_renamed = growth.declared_renamings
         else:
-            self._adopt(growth.additive)
+            may_type = growth.typed != growth.additive and self._may_rewrite(growth.typed)
+            self._adopt(growth.typed if may_type else growth.additive)
             not_renamed = growth.declared_renamings + growth.renamings
         for outer, old, new in not_renamed:
             warning = (
@@ -187,7 +189,7 @@ class ColumnChoice:
             if type_at(fields_before, (*outer, new)) == UNKNOWN:
                 self._on_renaming((*outer, old), (*outer, new), warning)
 
-    def _widen(self, misfits: list[RowMisfit]) -> bool:
+    def _widen(self, misfits: list[RowMisfit], rows: pa.RecordBatch) -> bool:
         """Widen each column at most once, for its first misfit that a wider type would hold.
 
         Return False if no column has changed. Otherwise the caller must decode the records again.
@@ -203,7 +205,13 @@ class ColumnChoice:
             if attempt in tried or not is_unchanged:
                 continue
             tried.add(attempt)
-            for wider_fields in widenings(fields, misfit):
+            choices = widenings(fields, misfit)
+            if part == "value":
+                kind = self._number_type_after_words(misfit.place, misfits, rows)
+                if kind is not None:
+                    numbers = with_type_at(fields.type, misfit.place, kind)
+                    choices.insert(0, fields._replace(type=numbers))
+            for wider_fields in choices:
                 wider = layout.with_fields(part, wider_fields)
                 if wider != layout and self._may_widen(wider, misfit):
                     layout = wider
@@ -211,10 +219,38 @@ class ColumnChoice:
         self._adopt(layout)
         return layout != before
 
+    def _number_type_after_words(
+        self, place: Place, misfits: list[RowMisfit], rows: pa.RecordBatch
+    ) -> Type | None:
+        """Return the type of the first numbers in a field that has had only words such as `n/a`."""
+        fields = self._reader.layout.values
+        is_guessed = not fields.has_schemas and place not in self._reader.certain_texts
+        if not is_guessed or type_at(fields.type, place) != pa.string():
+            return None
+        of_values = (each.misfit for each in misfits if each.part == "value")
+        guess = Guess()
+        guess.add([misfit.value for misfit in of_values if misfit.place == place])
+        if not is_number(guess.type()):
+            return None
+        names = distinct(fields.type.names, reserved=OF_RECORD)
+        name = names[fields.type.get_field_index(place[0])]
+        self._commit()
+        stored = (part.column(0).combine_chunks() for part in self._store.tables([name]))
+        for column in chain([rows[name]], stored):
+            if type_at(column.type, place[1:]) != UNKNOWN:
+                guess.add(values_at(column, place[1:]).unique().to_pylist())
+            if not is_number(guess.type()):
+                return None
+        return guess.type()
+
     def _may_widen(self, wider: Layout, misfit: Misfit) -> bool:
         """In a large table, the sink stops at a schema's new type instead. That loses no record."""
         if misfit.is_evolved:
             return self._is_young() and self._obstacle(wider) is None
+        return self._may_rewrite(wider)
+
+    def _may_rewrite(self, wider: Layout) -> bool:
+        """True if all rows so far can take these wider guessed types."""
         changes = tuple(changes_between(self._reader.layout, wider))
         if changes in self._refused:
             return False
@@ -267,9 +303,7 @@ class ColumnChoice:
                 self._warn(several_types(self._store.place, text_of_place(place), "JSON", fix))
             if kind == MIXED != old:
                 fix = advice_for(layout, declaration_of(place, JSON))
-                for_numbers = advice_for(layout, declaration_of(place, pa.float64()))
                 self._warn(
                     f"{self._store.place}: {text_of_place(place)} has strings, so its other "
-                    f"values are stored as text; choose a type, as with {fix}; "
-                    f"for numbers among words such as 'n/a': {for_numbers}"
+                    f"values are stored as text; choose a type, as with {fix}"
                 )

@@ -22,7 +22,7 @@ from raftlog.pipelines.tables.declared import Declared, Wanted, as_option, optio
 from raftlog.pipelines.tables.decoding import Decoder, null_word_warner
 from raftlog.pipelines.tables.formats.evolution import Renaming
 from raftlog.pipelines.tables.formats.misfits import Misfit
-from raftlog.pipelines.tables.formats.places import covers, type_at
+from raftlog.pipelines.tables.formats.places import covers, simple_types, type_at
 from raftlog.pipelines.tables.formats.types import UNKNOWN, Type
 from raftlog.pipelines.tables.lake_partitions import unfit_for_partitions
 from raftlog.pipelines.tables.misspellings import misspellings
@@ -41,12 +41,13 @@ from .widening import is_declared, renamed, with_same_columns
 
 
 class Growth(NamedTuple):
-    """Two layouts that have the new fields of some records."""
+    """Three layouts that have the new fields of some records."""
 
     best: Layout  # This one may need a rewrite of the table.
+    typed: Layout  # This one needs a rewrite only for the first items of lists.
     additive: Layout  # This one only adds columns.
     renamings: list[Renaming]  # Only `best` has them.
-    declared_renamings: list[Renaming]  # Neither has them, because declared columns never change.
+    declared_renamings: list[Renaming]  # None has them, because declared columns never change.
 
 
 class RowMisfit(NamedTuple):
@@ -74,6 +75,8 @@ class LayoutReader:
         self._on_null_word = null_word_warner(topic.name, warn)
         # The usual types of the fields that were found to need JSON.
         self.usual_types: dict[Place, Type] = {}
+        # The fields that a new table has as text because of some record, which may be far ahead.
+        self.certain_texts: set[Place] = set()
         self._registry_url = registry_url
         self._registry: SchemaRegistry | None = None
         self._versions: dict[Part, tuple[SchemaId, ...]] = dict.fromkeys(PARTS, ())
@@ -147,6 +150,8 @@ class LayoutReader:
         )
         self.check_names(declared, values, warn)
         self.usual_types |= of_values.usual_types(values.type)
+        texts = {place for place, kind in simple_types(values.type) if kind == pa.string()}
+        self.certain_texts = texts - of_values.undecided(values.type)
         return Layout(keys, values, may_widen=True).declaring(declared)
 
     def layout_with_fields(self, sample: Iterable[pa.RecordBatch]) -> Layout | None:
@@ -235,6 +240,7 @@ class LayoutReader:
         renamings = [
             each for each in value_survey.renamings() if renamed(old.values, [each]) != old.values
         ]
+        typed = additive._replace(values=values)
         if renamings:
             values = grown(renamed(old.values, value_survey.renamings()), value_survey)
         declared = [
@@ -243,7 +249,8 @@ class LayoutReader:
             if is_declared(old.values, each.outer, each.old, each.new)
             and type_at(old.values.type, (*each.outer, each.old)) != UNKNOWN
         ]
-        return Growth(old._replace(keys=keys, values=values), additive, renamings, declared)
+        best = old._replace(keys=keys, values=values)
+        return Growth(best, typed, additive, renamings, declared)
 
     def _surveys(
         self, layout: Layout, sample: Iterable[pa.RecordBatch], declared: Declared

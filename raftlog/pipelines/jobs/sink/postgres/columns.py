@@ -10,13 +10,17 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 import psycopg
+from psycopg import sql
 
 from raftlog.base.text.pasting import to_paste
 from raftlog.clients.client.errors import ClientError
+from raftlog.clients.records.formats.values import NULL_WORDS
 from raftlog.pipelines.jobs.capture.connections import is_temporary, reason_of
+from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.kinds import BIGINT, TIMESTAMPTZ, parts_of
 from raftlog.pipelines.tables.changes.layout import UNAVAILABLE, Column
 from raftlog.pipelines.tables.columns import PARTITION
+from raftlog.pipelines.tables.formats.types import is_number
 
 from ..upserts.migrations import Migration
 from .constraints import has_cascades
@@ -176,7 +180,10 @@ class Columns:
         actual = self._actual[self._renamed.get(column.name, column.name)]
         name = quote(column.name)
         wanted = sql_type(column.kind)
-        value = f"{name}::text::{wanted}"
+        text = f"{name}::text"
+        if actual == "text" and is_number(arrow_type(column.kind)):
+            text = _without_null_words(name, keeps_nan=column.kind != BIGINT)
+        value = f"{text}::{wanted}"
         base, sizes, _ = parts_of(column.kind)
         if actual == BIGINT and base == TIMESTAMPTZ and sizes:
             seconds = f"({name} * 1e-{sizes[0]}) || ' seconds'"
@@ -188,7 +195,7 @@ class Columns:
         elif column.is_declared and wanted != "text":
             exact = {"numeric": "numeric", "double precision": "numeric", "date": TIMESTAMPTZ}
             plain = exact.get(base, base) + "[]" * wanted.endswith("[]")
-            differs = f"{value}::text::{plain} <> {name}::text::{plain}"
+            differs = f"{value}::text::{plain} <> {text}::{plain}"
             if self._run(f"SELECT 1 FROM {self._table} WHERE {differs} LIMIT 1"):
                 raise ClientError(
                     f"{self._store.place}: the column {column.name} can't become {wanted}, which "
@@ -220,6 +227,15 @@ class Columns:
             f"but PostgreSQL refuses that: {reason}. Drop what prevents it, such as NOT NULL or a "
             "constraint for the old type, and start the sink again"
         )
+
+
+def _without_null_words(text: str, *, keeps_nan: bool) -> str:
+    """Return SQL for a text that is null in place of a word such as `n/a`."""
+    words = ", ".join(sql.quote(word) for word in sorted(NULL_WORDS))
+    is_word = f"lower(btrim({text}, E' \\t\\r\\n')) IN ({words})"
+    if keeps_nan:
+        is_word += f" AND {text} <> 'NaN'"
+    return f"(CASE WHEN {is_word} THEN NULL ELSE {text} END)"
 
 
 def ensure_unavailable_index(store: PostgresStore) -> None:

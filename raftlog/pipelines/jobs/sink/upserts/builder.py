@@ -87,6 +87,7 @@ class ChangeBuilder:
         self.has_met_compaction = False
         self._on_null_word = null_word_warner(self._cursor.topic.name, output.warn)
         self._mixed_fields: set[str] = set()  # Those that have had a warning.
+        self._undecided = UndecidedColumns()
         self._keyless_rows: KeylessRows | None = None  # None until a change needs them.
         self.bad_row_ids: Callable[[], Iterable[RowId]] = tuple  # A copy sets this.
         output.layout = Layout(may_widen=True, changes=ChangeLayout(output.options.upserts))
@@ -137,7 +138,7 @@ class ChangeBuilder:
 
     def _covering_topic(self, layout: ChangeLayout) -> ChangeLayout:
         """Return a first layout whose guessed types hold all values that the topic has."""
-        undecided = UndecidedColumns()
+        undecided = self._undecided
         with self._cursor.chunks(self._cursor.topic.offsets) as chunks:
             for raw, _ in chunks:
                 fields = {each.field: CHECKED_TYPES.get(each.kind, JSON) for each in layout.columns}
@@ -195,8 +196,12 @@ class ChangeBuilder:
         for warning in migration.warnings():
             self._output.warn(f"{self._output.store.place}: {warning}")
 
-    def _warn_of_numbers_in_text(self, changes: list[Change]) -> None:
-        for column in self._output.changes_layout.texts_with_numbers(changes):
+    def _stored_texts(self, column: Column) -> Iterable[list[str | None]]:
+        self._output.commit()  # The values in memory count, too.
+        return self.table.distinct_texts(column.name)
+
+    def _warn_of_numbers_in_text(self, changes: list[Change], layout: ChangeLayout) -> None:
+        for column in layout.texts_with_numbers(changes):
             if column.field not in self._mixed_fields:
                 self._output.warn_once(
                     f"{self._output.store.place}: the column {column.name} is text, "
@@ -207,11 +212,11 @@ class ChangeBuilder:
     def grown(self, changes: list[Change]) -> ChangeLayout:
         """Return the layout for these changes. A copy keeps the columns of its definition."""
         if self.definition is None and self._output.layout.origin is None:
-            self._warn_of_numbers_in_text(changes)
-            clear_null_words(changes, self._output.changes_layout, self._on_null_word)
-            layout = self._output.changes_layout.grown_for_all(
-                changes, self.table.NAMING, self._warn_of_mixed
-            )
+            layout = self._output.changes_layout
+            layout = layout.replacing(self._undecided.decide(changes, layout, self._stored_texts))
+            self._warn_of_numbers_in_text(changes, layout)
+            clear_null_words(changes, layout, self._on_null_word)
+            layout = layout.grown_for_all(changes, self.table.NAMING, self._warn_of_mixed)
             return self.table.with_exact_numbers(layout, changes, self.stage)
         # Older records lose the fields that the definition lacks.
         layout = self._output.changes_layout

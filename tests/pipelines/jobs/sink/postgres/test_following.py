@@ -154,6 +154,19 @@ def test_a_sink_stops_before_a_word_among_guessed_numbers(
     assert table.follow(options=options[advice]).values() == kept
 
 
+def test_words_for_no_value_do_not_make_a_column_of_text(table: Table) -> None:
+    def follow(*rows: dict[str, Any]) -> None:
+        table.follow(*(Record(row, key=str(row["id"])) for row in rows))
+
+    words = {"n": "n/a", "whole": " \\N", "large": "", "code": "NA"}
+    follow({"id": 0} | words, {"id": 1, "code": "007"})
+    follow({"id": 2, "n": 9, "whole": 1, "large": 2**64 + 1, "code": 8}, {"id": 3, "n": 10.5})
+    assert table.values() == {0: None, 1: None, 2: 9, 3: 10.5}
+    assert table.values("whole") == {0: None, 1: None, 2: 1, 3: None}
+    assert table.values("large") == {0: None, 1: None, 2: 2**64 + 1, 3: None}
+    assert table.values("code") == {0: "NA", 1: "007", 2: "8", 3: None}
+
+
 @only_arrow
 def test_a_new_table_keeps_the_digits_of_guessed_numbers(table: Table) -> None:
     numbers = {0: 1.5, 1: 2**53 + 1}
