@@ -17,11 +17,12 @@ from .layout import Column, Naming
 
 
 def checked_definition(
-    client: TableClient, topic: Topic, warn: Callable[[str], None]
+    client: TableClient, topic: Topic, warn: Callable[[str], None], *, needs_all_rows: bool = False
 ) -> Definition | None:
     """Return the definition of a topic's table, if any, and warn if the topic differs from it.
 
     Raises Unreachable. The events can be read without a definition, so a bad one is a warning.
+    With `needs_all_rows`, it raises ClientError while the capture copies the table.
     """
     try:
         definition = client.definitions.of(topic.name)
@@ -32,6 +33,12 @@ def checked_definition(
         return None
     if definition is None or has_other_producer(definition, topic):
         return None
+    if needs_all_rows and definition.status == "followed" and _lacks_snapshot(definition, topic):
+        raise ClientError(
+            f"{topic.name}: the snapshot of {definition.name} is not complete, so rows are missing "
+            f"or outdated; try again when the capture {definition.capture} has finished it. "
+            "`raftlog jobs` shows whether it runs"
+        )
     for problem in _problems(definition, topic):
         warn(f"{topic.name}: {problem}")
     if definition.status == "followed" and has_job_topic(client.brokers, definition.capture):
@@ -52,12 +59,16 @@ def has_other_producer(definition: Definition, topic: Topic) -> bool:
     )
 
 
+def _lacks_snapshot(definition: Definition, topic: Topic) -> bool:
+    ends = definition.snapshot.end_offsets
+    return ends is None or any(kept.stop < ends.get(n, 0) for n, kept in topic.offsets.items())
+
+
 def _problems(definition: Definition, topic: Topic) -> Iterator[str]:
     name = definition.name
     if definition.difference:
         yield f"it differs from the table {name}: {definition.difference}"
-    ends = definition.snapshot.end_offsets
-    if ends is None or any(kept.stop < ends.get(n, 0) for n, kept in topic.offsets.items()):
+    if _lacks_snapshot(definition, topic):
         yield f"the snapshot of {name} is not complete, so rows may be missing or outdated"
     if gone := gone_warning(definition, holder="the topic"):
         yield gone

@@ -66,8 +66,10 @@ class LatestRows(TopicTable):
         """Read the selected records. Raises ClientError."""
         self.topic = topic
         self._query = wanted.query
-        self.definition = checked_definition(client, topic, events.warn)
         self._is_current = cut.until_ms is None  # An earlier state may have had other columns.
+        self.definition = checked_definition(
+            client, topic, events.warn, needs_all_rows=self._is_current
+        )
         self._declared = by_field(declared_kinds(wanted), self.definition)
         self._parser = ChangeParser(client, topic.name, registry)
         self._parser.use(self._declared, has_fields=False)

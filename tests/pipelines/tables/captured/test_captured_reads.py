@@ -107,8 +107,7 @@ def test_an_event_may_be_newer_than_the_definition(pipeline: Pipeline, admin: Ad
     ("changes", "warning"),
     [
         ({"difference": "rows were rewritten"}, "differs from the table public.t: rows were"),
-        ({"snapshot": Snapshot(9)}, "snapshot of public.t is not complete"),
-        ({"snapshot": Snapshot(9, end_offsets={0: 99})}, "snapshot of public.t is not complete"),
+        ({"snapshot": Snapshot(9), "status": "stopped"}, "snapshot of public.t is not complete"),
         ({"status": "dropped"}, "public.t was dropped"),
         ({"version": 99}, "needs a newer raftlog"),
     ],
@@ -125,6 +124,21 @@ def test_a_topic_that_is_not_its_table_causes_a_warning(
     for latest in (False, "rows"):
         with pytest.warns(RuntimeWarning, match=warning):
             raftlog.read(pipeline.topic("t"), latest=latest, bootstrap_servers=pipeline.servers)
+
+
+def test_the_latest_rows_are_refused_during_a_snapshot(pipeline: Pipeline, admin: Admin) -> None:
+    pipeline.database.run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+    pipeline.capture("t")
+    complete = pipeline.definition("t").snapshot
+    count = "sql", "select count(*) n from t", "--latest-rows", pipeline.topic("t")
+    for snapshot in (Snapshot(9), Snapshot(9, end_offsets={0: 99})):
+        publish(pipeline, admin, snapshot=snapshot)
+        assert "try again when the capture" in pipeline.command(*count, status=1)
+        with pytest.raises(raftlog.ClientError, match="snapshot of public.t is not complete"):
+            latest_rows(pipeline)
+        assert "is not complete" in query(pipeline, "count(*)")  # The events can be read.
+    publish(pipeline, admin, snapshot=complete)
+    assert pipeline.command(*count, "--format=csv").split() == ['"n"', "1"]
 
 
 @long
