@@ -110,12 +110,12 @@ def test_the_first_words_decide_no_type_of_an_upsert(
 
 @pytest.mark.parametrize("mode", [[], ["--upsert"]], ids=["append", "upsert"])
 @pytest.mark.soak_except(lake="iceberg")
-def test_an_existing_table_keeps_its_text_with_a_warning(
+def test_a_declaration_keeps_the_words_of_a_table_or_makes_them_null(
     mode: list[str], lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
     lake.notes(topic := topic_with(Record('{"n": "n/a"}', key="1")), *mode)
     admin.produce(topic, [Record('{"n": 9}', key="2")])
-    assert "--types n=double" in lake.notes(topic, *mode)
+    lake.notes(topic, *mode, "--types", "n=string")
     assert lake.column() == ["n/a", "9"]
     lake.notes(topic, *mode, "--types", "n=double")
     assert lake.column() == [None, 9]

@@ -8,7 +8,7 @@ tracing.py      follows columns with a usual type through a query
 conversions.py  converts them in the expressions that need numbers
 captured/       gives captured columns the meaning that they have in PostgreSQL
 decimals/       keeps all digits where two decimals meet
-other_answers.py  warns if PostgreSQL would read a table's children, or use another time zone
+other_answers.py  tells if PostgreSQL would read a table's children, or use another time zone
 zone_use.py     tells whether a query depends on the time zone
 scopes.py       finds the column that a name means
 tree.py         edits DuckDB's syntax trees

@@ -24,6 +24,7 @@ from raftlog.pipelines.jobs.sink.appends.builder import AppendBuilder
 from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore
 from raftlog.pipelines.jobs.sink.stores.layout import Layout
 from raftlog.pipelines.tables.lake_partitions import parse_partitions, unfit_for_partitions
+from raftlog.pipelines.tables.scan import ROWS_MAX
 from raftlog.testing import Cluster
 from tests.pipelines.jobs.sink.sink_runs import STORES, before_commit, follow, numbered
 from tests.pipelines.tables.lakes import Lake
@@ -648,6 +649,18 @@ def test_words_for_no_value_do_not_make_a_column_of_text(
     assert lake.column("at")[:3] == [{"sizes": [None, None]}, None, {"sizes": [2**64 + 1]}]
     assert lake.column("code") == ["n/a", "007", "8", None, None]
     assert lake.column("name") == ["NA", None, "1", "Peru", None]
+
+
+@pytest.mark.soak_except(lake="delta")
+@pytest.mark.parametrize("options", [(), ("--upsert",)])
+def test_text_in_a_later_chunk_keeps_a_new_column_text(
+    lake: Lake, topic_with: TopicWith, admin: Admin, options: tuple[str, ...]
+) -> None:
+    codes = ["NA", 1, *["NA"] * ROWS_MAX, "PE", "CL", "AR"]
+    topic = topic_with()
+    admin.produce(topic, [Record({"code": code}, key=str(n)) for n, code in enumerate(codes)])
+    lake.sink(topic, *options)
+    assert lake.column("code") == list(map(str, codes))
 
 
 @pytest.mark.parametrize("declared", ["cost", "price"])

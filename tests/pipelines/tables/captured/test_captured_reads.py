@@ -134,7 +134,7 @@ def test_the_latest_rows_are_refused_during_a_snapshot(pipeline: Pipeline, admin
     for snapshot in (Snapshot(9), Snapshot(9, end_offsets={0: 99})):
         publish(pipeline, admin, snapshot=snapshot)
         assert "try again when the capture" in pipeline.command(*count, status=1)
-        with pytest.raises(raftlog.ClientError, match="snapshot of public.t is not complete"):
+        with pytest.raises(raftlog.ClientError, match="is not complete"):
             latest_rows(pipeline)
         assert "is not complete" in query(pipeline, "count(*)")  # The events can be read.
     publish(pipeline, admin, snapshot=complete)

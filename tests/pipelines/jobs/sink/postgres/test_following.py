@@ -167,6 +167,13 @@ def test_words_for_no_value_do_not_make_a_column_of_text(table: Table) -> None:
     assert table.values("code") == {0: "NA", 1: "007", 2: "8", 3: None}
 
 
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
+def test_a_declaration_makes_stored_words_for_no_value_null(table: Table) -> None:
+    records = (Record({"id": key, "n": n}, key=str(key)) for key, n in enumerate(["n/a", 9]))
+    assert table.follow(*records, options="--types n=string").values() == {0: "n/a", 1: "9"}
+    assert table.follow(options="--types n=double").values() == {0: None, 1: 9}
+
+
 @only_arrow
 def test_a_new_table_keeps_the_digits_of_guessed_numbers(table: Table) -> None:
     numbers = {0: 1.5, 1: 2**53 + 1}
