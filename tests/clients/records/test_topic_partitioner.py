@@ -65,7 +65,13 @@ def test_the_keys_show_the_partitioner(parts: list, name: str, refusal: str) -> 
     assert bool(found.refusal) == bool(refusal)
     # Without compaction, keys are meant to move when partitions are added.
     plain = partitioner_of("orders", placed(*parts), 6)
-    assert (plain.name, bool(plain.refusal)) == (name, refusal == "no single partitioner")
+    assert (plain.name, plain.refusal) == (name, "")
+
+
+def test_only_a_key_with_one_partition_has_an_order_to_lose() -> None:
+    found = partitioner_of("orders", placed((KEYS[10:], JAVA, 6), (KEYS[:20], USUAL, 6)), 6)
+    assert found.refused_keys
+    assert found.refused_keys <= set(map(str.encode, KEYS[:10]))
 
 
 def test_repaired_keys_count_where_they_are_now() -> None:
@@ -159,6 +165,55 @@ def test_a_writer_that_would_split_a_key_writes_nothing(
             WRITERS[writer](admin, topic, tmp_path)
         assert len(cluster.records(topic)) == len(KEYS) + 3
         assert admin.produce(topic, records(), partitioner="librdkafka").count == len(KEYS)
+
+
+def test_an_input_that_is_too_long_to_check_is_refused_before_its_first_record(
+    cluster: Cluster,
+    admin: Admin,
+    topic_with: Callable[..., str],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(
+        "raftlog.clients.records.librdkafka_producer.placement.AHEAD_RECORDS_MAX", 2
+    )
+    topic = topic_with(*by_hand(), partitions=6)
+    (tmp_path / "lines.txt").write_text("a:1\nb:1\nc:1\n" + LINES)
+    with pytest.raises(ClientError, match=r"no single partitioner.*nothing was sent"):
+        admin.produce(topic, RecordFile(tmp_path / "lines.txt", key_separator=":"))
+    assert len(cluster.records(topic)) == len(KEYS)
+
+
+def test_all_rows_of_a_table_can_go_to_the_first_partition(
+    cluster: Cluster, topic_with: Callable[..., str]
+) -> None:
+    topic = topic_with(partitions=6)
+    rows = pa.table({"_key": KEYS, "id": KEYS, "_partition": [0] * len(KEYS)})
+    with pytest.raises(ClientError, match="name a partitioner"):
+        raftlog.write(topic, rows)
+    with pytest.warns(RuntimeWarning, match="has no effect"):
+        raftlog.write(topic, rows, partitioner="librdkafka")
+    assert places_in(cluster, topic) == {(key.encode(), 0) for key in KEYS}
+
+
+def test_a_new_query_splits_no_key_but_a_running_one_restarts(
+    cluster: Cluster, admin: Admin, topic_with: Callable[..., str], tmp_path: Path
+) -> None:
+    rows = [json.dumps({"id": key}) for key in KEYS]
+    source = topic_with(*rows)
+    target = topic_with(*by_hand(), partitions=6)
+    query = ("sql", f"select id from {source}", "--into", target, "--key", "id", "--until-end")
+    _, refusal = run_here(*query, "--accept-loss", status=2)
+    assert len(cluster.records(target)) == len(KEYS)
+    (tmp_path / "named.conf").write_text(re.findall(r"partitioner=\w+", refusal)[0])
+    named = "--client-config", str(tmp_path / "named.conf")
+    run_here(*query, "--accept-loss", *named)
+    admin.produce(
+        target, [Record("1", key=f"other {n}", partition=n % 6) for n in range(len(KEYS))]
+    )
+    admin.produce(source, rows)
+    run_here(*query)
+    assert len(cluster.records(target)) == 4 * len(KEYS)
 
 
 def test_the_command_names_the_option_that_splits_keys(

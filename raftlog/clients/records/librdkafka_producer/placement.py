@@ -61,8 +61,9 @@ class Placement:
         with Brokers(session) as brokers:
             (described,) = brokers.retry(lambda: brokers.metadata([topic])).topics
         partition_count = len(described.partitions)
+        is_named = self.partitioner is not None
         return self._warn_of_partitioner(
-            within(iter(records), session, topic, partition_count, self.warn),
+            within(iter(records), session, topic, partition_count, self.warn, is_named=is_named),
             topic,
             partition_count,
         )
@@ -98,6 +99,8 @@ def within(
     topic: str,
     partition_count: int,
     warn: Callable[[str], None],
+    *,
+    is_named: bool,
 ) -> Iterator[Record]:
     """Yield the records for a topic with this number of partitions.
 
@@ -105,12 +108,16 @@ def within(
     split. If only a later record needs more, the keys choose only for records like that one.
 
     Raises ClientError if the first records are from another topic with fewer partitions.
+    `is_named` means that the user has named a partitioner.
     """
     ahead = first_of(records)
     needed_count = 1 + max((record.partition for record in ahead), default=ANY_PARTITION)
     is_kept = needed_count <= partition_count
     partitions = counted(partition_count, "partition")
-    if is_kept and _are_hashed(ahead, needed_count) and not _are_hashed(ahead, partition_count):
+    # Rows that are all in partition 0 fit any hash, so the user may have chosen that partition.
+    may_be_chosen = needed_count == 1
+    is_checked = is_kept and not (may_be_chosen and is_named)
+    if is_checked and _are_hashed(ahead, needed_count) and not _are_hashed(ahead, partition_count):
         # If the topic's own keys are out of place too, the rows may return to where they were.
         recent = recent_records(session, topic)
         if not partitioner_of(topic, recent, partition_count, is_compacted=True).refusal:
@@ -118,6 +125,7 @@ def within(
                 f"{topic} has {partitions}, but the rows have their _partition from a topic with "
                 f"{needed_count}, so other producers would send these keys elsewhere. To let the "
                 "keys choose, drop that column, or give the command --partition -1"
+                + (". To keep all rows in partition 0, name a partitioner" if may_be_chosen else "")
             )
     has_warned = False
     for record in chain(ahead, records):
@@ -139,11 +147,15 @@ def with_whole_keys(
 ) -> Iterator[Record]:
     """Return the records. The iterator raises ClientError before a key that would be split.
 
-    It checks each chunk as a whole. With `may_read_ahead`, so it does with the first records.
+    It checks each chunk as a whole. With `may_read_ahead`, so it does with the first records. If
+    more follow them, it refuses any key, so that the input is not refused after a part was sent.
     """
 
     def checked(rest: Iterator[Record]) -> Iterator[Record]:
         ahead = first_of(rest) if may_read_ahead else []
+        if ahead and (following := list(islice(rest, 1))):
+            ahead += following
+            keys._replace(refused_keys=None).check(ahead)
         for group in chain([ahead], (list(records_in([part])) for part in parts_of(rest))):
             keys.check(group)
             yield from group

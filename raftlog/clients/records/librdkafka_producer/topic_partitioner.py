@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
@@ -52,8 +53,8 @@ def partitioner_of(
     """Return the partitioner that explains the partitions of the keys. The default wins a tie.
 
     If none does, a compacted topic refuses all keys, because any old value would stay for ever.
-    Another topic refuses the recent keys that would move, unless partitions were added: keys are
-    then meant to move.
+    Another topic refuses the recent keys that would leave their only partition, unless partitions
+    were added: keys are then meant to move.
     """
     keys = _keys_in(recent)
     if not keys:
@@ -86,8 +87,13 @@ def partitioner_of(
     )
     if is_compacted:
         refusal += f". Compaction then keeps the old values too. {SPLIT_KEY_ADVICE}"
-    moving = None if is_compacted else frozenset(place.key for place in strays[name])
-    return TopicPartitioner(name, has_keys=True, refusal=refusal, refused_keys=moving)
+        return TopicPartitioner(name, has_keys=True, refusal=refusal, refused_keys=None)
+    # A key that is in several partitions, as with a round-robin producer, has no order to lose.
+    counts = Counter(key for key, _ in keys)
+    moving = frozenset(place.key for place in strays[name] if counts[place.key] == 1)
+    return TopicPartitioner(
+        name, has_keys=True, refusal=refusal if moving else "", refused_keys=moving
+    )
 
 
 def _keys_in(recent: Recent) -> set[tuple[bytes, int]]:

@@ -37,7 +37,11 @@ from raftlog.clients.records.librdkafka_producer.partitioners import (
     partition_of,
 )
 from raftlog.clients.records.librdkafka_producer.recent_records import recent_records
-from raftlog.clients.records.librdkafka_producer.topic_partitioner import USUAL, partitioner_of
+from raftlog.clients.records.librdkafka_producer.topic_partitioner import (
+    NAMES,
+    USUAL,
+    partitioner_of,
+)
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.text.record_types import Headers, Record
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of
@@ -126,6 +130,7 @@ class Target(Output):
             )
         self.is_partial = stored is not None and stored.facts.is_partial
         self.is_in_long_step = False
+        self._is_new = stored is None
         return position_to_continue(self._options, stored, fingerprint, self._tail().step, source)
 
     def _check_source(self, name: str) -> None:
@@ -208,7 +213,10 @@ class Target(Output):
         return position
 
     def _find_partitioner(self, position: Position, configs: Mapping[str, str]) -> str:
-        """Return the partitioner of the client properties, or else that of the target's keys."""
+        """Return the partitioner of the client properties, or else that of the target's keys.
+
+        Raises InvalidArgument if a query without offsets would split the keys.
+        """
         session = self._client.session()
         if named_partitioner(None, session.properties) is not None:
             return choose_partitioner(None, session.properties)
@@ -219,8 +227,14 @@ class Target(Output):
             count = min(count, position.facts.key_partitions or count)
         recent = recent_records(session, self._name)
         found = partitioner_of(self._name, recent, count, is_compacted=is_compacted)
-        if found.refusal and self._options.key and not position.facts.step:
-            self._events.warn(found.refusal)
+        # Views and windows look up the partition of each key that they write again.
+        is_hashed = self._options.key and not (self.is_view or self._options.window_ms)
+        if found.refusal and is_hashed and self._is_new:
+            raise InvalidArgument(
+                f"{self._name} has keys in other partitions than the query would choose, so it "
+                "would split them. Choose another target. To write anyway, put "
+                f"partitioner={NAMES[found.name]} into the client properties (--client-config)"
+            )
         return found.name
 
     def _new_writer(self, timeout_s: int) -> TransactionalWriter:
