@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
 
 from raftlog.clients.client.errors import ClientError, Unreachable
 from raftlog.clients.records.captured.definitions import Definition
@@ -16,13 +17,18 @@ from .kinds import known
 from .layout import Column, Naming
 
 
+class _Problem(NamedTuple):
+    text: str
+    has_wrong_rows: bool  # True if the latest rows are neither the table's nor its last ones.
+
+
 def checked_definition(
     client: TableClient, topic: Topic, warn: Callable[[str], None], *, needs_all_rows: bool = False
 ) -> Definition | None:
     """Return the definition of a topic's table, if any, and warn if the topic differs from it.
 
     Raises Unreachable. The events can be read without a definition, so a bad one is a warning.
-    With `needs_all_rows`, it raises ClientError while the capture copies the table.
+    With `needs_all_rows`, it raises ClientError if rows are known to be wrong or missing.
     """
     try:
         definition = client.definitions.of(topic.name)
@@ -33,21 +39,14 @@ def checked_definition(
         return None
     if definition is None or has_other_producer(definition, topic):
         return None
-    if needs_all_rows and definition.status == "followed" and _lacks_snapshot(definition, topic):
+    problems = list(_problems(client, definition, topic))
+    if needs_all_rows and (wrong := [each.text for each in problems if each.has_wrong_rows]):
         raise ClientError(
-            f"{topic.name}: the snapshot of {definition.name} is not complete, so rows are missing "
-            f"or outdated; try again when the capture {definition.capture} has finished it. "
-            "`raftlog jobs` shows whether it runs"
+            f"{topic.name}: {'; '.join(wrong)}. To read the rows as they are, give "
+            "`raftlog.read` a time as `until`"
         )
-    for problem in _problems(definition, topic):
-        warn(f"{topic.name}: {problem}")
-    if definition.status == "followed" and has_job_topic(client.brokers, definition.capture):
-        job = read_status(client.brokers, definition.capture)
-        if (job.kind, job.state) == ("capture", "stopped"):
-            warn(
-                f"{topic.name}: the capture {job.name} has stopped at a possible loss, so rows may "
-                "be missing or outdated; `raftlog jobs` says why"
-            )
+    for problem in problems:
+        warn(f"{topic.name}: {problem.text}")
     return definition
 
 
@@ -64,14 +63,32 @@ def _lacks_snapshot(definition: Definition, topic: Topic) -> bool:
     return ends is None or any(kept.stop < ends.get(n, 0) for n, kept in topic.offsets.items())
 
 
-def _problems(definition: Definition, topic: Topic) -> Iterator[str]:
+def _problems(client: TableClient, definition: Definition, topic: Topic) -> Iterator[_Problem]:
     name = definition.name
+    is_followed = definition.status == "followed"
     if definition.difference:
-        yield f"it differs from the table {name}: {definition.difference}"
+        # To remove a capture ends the table on purpose, so its last rows are the right ones.
+        is_right = (is_followed and definition.has_right_values) or definition.status == "removed"
+        text = f"it differs from the table {name}: {definition.difference}"
+        yield _Problem(text, has_wrong_rows=not is_right)
     if _lacks_snapshot(definition, topic):
-        yield f"the snapshot of {name} is not complete, so rows may be missing or outdated"
+        text = f"the snapshot of {name} is not complete, so rows may be missing or outdated"
+        if is_followed:
+            text += (
+                f"; try again when the capture {definition.capture} has finished it "
+                "(`raftlog jobs` shows whether it runs)"
+            )
+        yield _Problem(text, has_wrong_rows=True)
     if gone := gone_warning(definition, holder="the topic"):
-        yield gone
+        yield _Problem(gone, has_wrong_rows=False)
+    if is_followed and has_job_topic(client.brokers, definition.capture):
+        job = read_status(client.brokers, definition.capture)
+        if (job.kind, job.state) == ("capture", "stopped"):
+            text = (
+                f"the capture {job.name} has stopped at a possible loss, so rows may be missing "
+                "or outdated; `raftlog jobs` says why"
+            )
+            yield _Problem(text, has_wrong_rows=True)
 
 
 def gone_warning(definition: Definition, *, holder: str) -> str | None:

@@ -518,16 +518,16 @@ def test_text_that_is_not_utf8_is_a_loss(pipeline: Pipeline, server: PostgresSer
 def test_a_stop_is_in_the_definitions_until_the_repair(pipeline: Pipeline) -> None:
     topic = f"{pipeline.database.name}.public.orders"
 
-    def warnings() -> str:
-        return pipeline.command("sql", f'from "{topic}"', "--latest-rows", topic)
+    def query(status: int) -> str:
+        return pipeline.command("sql", f'from "{topic}"', "--latest-rows", topic, status=status)
 
     pipeline.database.run(ORDERS)
     pipeline.capture("orders")
     pipeline.database.run(f"DROP PUBLICATION raftlog_{pipeline.database.name}")
     pipeline.capture("orders", status=1)
-    assert "its capture has stopped" in warnings()
+    assert "its capture has stopped" in query(status=1)
     pipeline.capture("orders", "--accept-loss")
-    assert "differs" not in warnings()
+    assert "differs" not in query(status=0)
 
 
 @pytest.mark.long

@@ -6,6 +6,7 @@ import time
 import warnings
 from collections.abc import Iterator
 from contextlib import closing
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -106,8 +107,7 @@ def test_an_event_may_be_newer_than_the_definition(pipeline: Pipeline, admin: Ad
 @pytest.mark.parametrize(
     ("changes", "warning"),
     [
-        ({"difference": "rows were rewritten"}, "differs from the table public.t: rows were"),
-        ({"snapshot": Snapshot(9), "status": "stopped"}, "snapshot of public.t is not complete"),
+        ({"difference": "no column", "has_right_values": True}, "differs from the table public.t"),
         ({"status": "dropped"}, "public.t was dropped"),
         ({"version": 99}, "needs a newer raftlog"),
     ],
@@ -126,18 +126,31 @@ def test_a_topic_that_is_not_its_table_causes_a_warning(
             raftlog.read(pipeline.topic("t"), latest=latest, bootstrap_servers=pipeline.servers)
 
 
-def test_the_latest_rows_are_refused_during_a_snapshot(pipeline: Pipeline, admin: Admin) -> None:
+def test_latest_rows_that_are_wrong_are_refused(pipeline: Pipeline, admin: Admin) -> None:
     pipeline.database.run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
     pipeline.capture("t")
-    complete = pipeline.definition("t").snapshot
+    whole = {"snapshot": pipeline.definition("t").snapshot, "status": "followed", "difference": ""}
     count = "sql", "select count(*) n from t", "--latest-rows", pipeline.topic("t")
-    for snapshot in (Snapshot(9), Snapshot(9, end_offsets={0: 99})):
-        publish(pipeline, admin, snapshot=snapshot)
-        assert "try again when the capture" in pipeline.command(*count, status=1)
-        with pytest.raises(raftlog.ClientError, match="is not complete"):
+    for changes, reason in (
+        ({"snapshot": Snapshot(9)}, "try again when the capture"),
+        ({"snapshot": Snapshot(9, end_offsets={0: 99})}, "is not complete"),
+        ({"snapshot": Snapshot(9), "status": "dropped"}, "is not complete"),
+        ({"difference": "rows were rewritten"}, "rows were rewritten"),
+    ):
+        publish(pipeline, admin, **whole | changes)
+        assert reason in pipeline.command(*count, status=1)
+        with pytest.raises(raftlog.ClientError, match=f"{reason}.*`until`"):
             latest_rows(pipeline)
-        assert "is not complete" in query(pipeline, "count(*)")  # The events can be read.
-    publish(pipeline, admin, snapshot=complete)
+        with pytest.warns(RuntimeWarning, match="public.t"):
+            rows = raftlog.read(
+                pipeline.topic("t"),
+                latest="rows",
+                until=datetime.now(UTC),
+                bootstrap_servers=pipeline.servers,
+            )
+        assert rows.read_all()["id"].to_pylist() == [1]
+        assert reason in query(pipeline, "count(*)")  # The events can be read.
+    publish(pipeline, admin, **whole)
     assert pipeline.command(*count, "--format=csv").split() == ['"n"', "1"]
 
 
