@@ -8,6 +8,7 @@ from typing import Any
 import typer
 
 from raftlog.base.text.shell import shell_command
+from raftlog.base.version import VERSION
 from raftlog.clients.admin.evidence import READY
 from raftlog.clients.client.session import Session
 from raftlog.ops.local.files.machine_files import check_not_machine
@@ -57,6 +58,11 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
     else:
         jobs = jobs_view(directory, None)
         warning = lack_of_room(directory) or warning
+    if warning is None and found.other_release is not None:
+        warning = (
+            f"the cluster runs {found.other_release}, but {VERSION} is installed, so it may not be "
+            f"able to restart a node; stop it, and start it again with `{up}`"
+        )
     if session.as_json:
         about = {
             "state": found.state,

@@ -535,10 +535,12 @@ class Node:
             )
         if not found and wanted is None:
             accept = inventory.accept_command(settings.data_directory, "--cluster-id", "CLUSTER_ID")
+            exists = self._environment.files.exists(settings.data_directory)
+            steps = "run" if exists else "create the directory, and run"
             raise WrongDirectory(
                 f"{settings.data_directory} is not prepared: "
                 "run `raftlog quorum init` first if the node is new. Otherwise mount its disk. "
-                "If the disk is lost, run this with the id that `raftlog cluster describe` "
+                f"If the disk is lost, {steps} this with the id that `raftlog cluster describe` "
                 f"shows: {accept}"
             )
 

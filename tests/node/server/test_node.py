@@ -220,6 +220,8 @@ def test_a_failed_start_gives_one_clear_error(tmp_path: Path) -> None:
         prepared = settings(tmp_path / "a")
         with pytest.raises(StorageError, match="is not prepared: run `raftlog quorum init` first"):
             await Node(prepared, environment()).start()
+        with pytest.raises(StorageError, match="is lost, create the directory, and run this"):
+            await Node(settings(tmp_path / "missing"), environment()).start()
         async with running(prepared) as node:
             with pytest.raises(StorageError):  # The running node has locked it.
                 await Node(prepared, environment()).start()

@@ -6,9 +6,11 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
+from raftlog.base.version import VERSION
 from raftlog.clients.children.processes import (
     is_running,
     start_process,
@@ -45,6 +47,8 @@ def test_a_program_runs_a_cluster_and_an_error_leaves_no_node(
     class Stopping(Observer):
         def ready(self, ready: Ready) -> None:
             seen.append(cluster_status(tmp_path))
+            with patch("raftlog.ops.local.up.status.VERSION", "99.0.0"):
+                seen.append(cluster_status(tmp_path))
             stop.request()
 
         def event(self, kind: str, text: str, *, node: int | None = None) -> None:
@@ -59,6 +63,8 @@ def test_a_program_runs_a_cluster_and_an_error_leaves_no_node(
         run_cluster(cluster, Stopping(), stop)
     assert seen[0].bootstrap_servers == f"127.0.0.1:{port}"
     assert seen[0].process is not None
+    assert seen[0].other_release is None
+    assert VERSION in seen[1].other_release
     assert kinds == ["stopping", "stopped"]
     assert cluster_status(tmp_path).state == "stopped"
     assert capfd.readouterr() == ("", "")

@@ -8,6 +8,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from raftlog.base.protocol.health_report import HealthReport
+from raftlog.base.version import VERSION
 from raftlog.clients.admin.evidence import NO_QUORUM, READY, Evidence
 from raftlog.clients.client.errors import ClientError
 from raftlog.ops.local.files.node_files import FOLDER, client_address, prepared_nodes
@@ -45,6 +47,7 @@ class ClusterStatus:
     """`process` is None if the cluster is stopped. `view` is None if no node answers.
 
     `evidence` is None until the cluster has been ready. See NodeStatus for `condition`.
+    `other_release` is what the nodes run, if that has another version than this installation.
     """
 
     state: str
@@ -55,6 +58,7 @@ class ClusterStatus:
     services: Mapping[str, str]
     nodes: tuple[NodeStatus, ...]
     view: ClusterView | None
+    other_release: str | None = None
 
 
 def cluster_status(directory: Path) -> ClusterStatus:
@@ -66,9 +70,11 @@ def cluster_status(directory: Path) -> ClusterStatus:
     addresses = {number: client_address(directory, number) for number in prepared_nodes(directory)}
     servers = {number: f"{host}:{port}" for number, (host, port) in addresses.items()}
     evidence, view = None, None
-    codes: dict[int, str] = {}
+    reports: Mapping[int, HealthReport] = {}
     if process is not None and addresses:
-        evidence, view, codes = _look(directory, addresses)
+        evidence, view, reports = _look(directory, addresses)
+    codes = {number: report.code for number, report in reports.items() if report.code}
+    releases = (report.release for report in reports.values() if report.release)
     nodes = tuple(
         _node_status(number, server, view, evidence, codes.get(number))
         for number, server in servers.items()
@@ -90,6 +96,7 @@ def cluster_status(directory: Path) -> ClusterStatus:
         services=services,
         nodes=nodes,
         view=view,
+        other_release=next((each for each in releases if VERSION not in each.split()), None),
     )
 
 
@@ -101,8 +108,8 @@ def admin_config(directory: Path) -> Path | None:
 
 def _look(
     directory: Path, addresses: Mapping[int, tuple[str, int]]
-) -> tuple[Evidence | None, ClusterView | None, dict[int, str]]:
-    """Ask the nodes for the state of the cluster, and which code each runs. See ClusterStatus."""
+) -> tuple[Evidence | None, ClusterView | None, dict[int, HealthReport]]:
+    """Ask the nodes for the state of the cluster, and for their reports. See ClusterStatus."""
     is_starting = not has_been_ready(directory)
     view = None
     with poller_of(addresses, admin_config(directory)) as poller:
@@ -111,12 +118,12 @@ def _look(
         # A new cluster creates its users while it starts.
         if not is_starting and (problem := login_problem(poller)):
             raise ClientError(problem)
-        codes = {number: report.code for number, report in poller.reports.items() if report.code}
+        reports = dict(poller.reports)
         with suppress(ClientError):
             view, _ = view_of(poller, evidence)
             if evidence.has_quorum:
                 view = replace(view, archive_warning=ArchiveWatch().warning(poller.brokers))
-    return None if is_starting else evidence, view, codes
+    return None if is_starting else evidence, view, reports
 
 
 def _condition_of(evidence: Evidence | None) -> str:
