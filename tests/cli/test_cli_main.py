@@ -553,7 +553,12 @@ def test_only_the_commands_of_the_line_are_loaded(line: str, names: list[str]) -
 
 @pytest.mark.parametrize(
     ("line", "has_elections"),
-    [("topics list --help", False), ("topics --help list", True), ("consume --help", False)],
+    [
+        ("topics list --help", False),
+        ("topics --help list", True),
+        ("consume --help", False),
+        ("produce --help", False),
+    ],
 )
 def test_everyday_commands_load_only_what_they_need(line: str, has_elections: bool) -> None:
     program = (
@@ -563,6 +568,7 @@ def test_everyday_commands_load_only_what_they_need(line: str, has_elections: bo
     output = subprocess.check_output([sys.executable, "-c", program, *line.split()], text=True)
     loaded = output.splitlines()[-1].split()
     assert "asyncio" not in loaded
+    assert "crc32c" not in loaded
     assert ("raftlog_cli.commands.topics.elections" in loaded) is has_elections
 
 

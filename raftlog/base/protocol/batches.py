@@ -8,7 +8,7 @@ Source: https://kafka.apache.org/documentation/#recordbatch
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -21,11 +21,25 @@ from raftlog.base.errors import (
     UnsupportedForMessageFormat,
 )
 from raftlog.base.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, ProducerEpoch, ProducerId
-from raftlog.base.protocol.checksum import crc32c
 from raftlog.base.protocol.compression import Compression, compress, decompress, decompress_bounded
 from raftlog.base.protocol.varints import read_varint
 
 __all__ = ["Compression"]
+
+
+def _first_crc32c(data: Buffer, value: int = 0) -> int:
+    """Import `crc32c` at the first checksum, and let later calls go straight to it.
+
+    Its package takes 17 ms to import, and many commands that need this module compute no checksum.
+    """
+    global crc32c
+    from raftlog.base.protocol import checksum
+
+    crc32c = checksum.crc32c
+    return checksum.crc32c(data, value)
+
+
+crc32c: Callable[..., int] = _first_crc32c
 
 MAGIC: Final = 2
 HEADER_BYTES: Final = 61

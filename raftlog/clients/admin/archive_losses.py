@@ -9,8 +9,16 @@ from raftlog.base.protocol.archive_questions import TAKE_LOSSES
 from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError
 
-from .queries.archive import TIERED, ask, ask_owner, placements_of, tiered_among
-from .queries.configs import BROKER, TOPIC, Change, Resource, alter_configs, describe_configs
+from .queries.archive import ask, ask_owner, placements_of, tiered_among
+from .queries.configs import (
+    BROKER,
+    TIERED,
+    TOPIC,
+    Change,
+    Resource,
+    alter_configs,
+    describe_configs,
+)
 
 CLAIM: Final = "archive.claim"
 TAKE_WAIT_S: Final = 600.0  # The broker lists the whole archive.

@@ -16,7 +16,6 @@ from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError, NotAuthorized, Unreachable
 
 from .offsets import Deletion, count_deletion, offsets_before
-from .queries.archive import TIERED
 from .queries.configs import (
     APPEND,
     BROKER,
@@ -24,6 +23,7 @@ from .queries.configs import (
     RESOURCES_PER_REQUEST_MAX,
     SET,
     SOURCES,
+    TIERED,
     TOPIC,
     TOPIC_SOURCE,
     Change,

@@ -30,9 +30,9 @@ from .arguments import (
 from .choosing import broker_ids
 from .connected import Connected
 from .queries import topics as requests
-from .queries.archive import TIERED
 from .queries.configs import (
     SOURCES,
+    TIERED,
     TOPIC,
     TOPIC_SOURCE,
     Resource,

@@ -188,3 +188,17 @@ def as_invalid_argument(prefix: str) -> Iterator[None]:
         yield
     except ValueError as error:
         raise InvalidArgument(f"{prefix} {error}") from None
+
+
+@contextlib.contextmanager
+def as_client_errors() -> Iterator[None]:
+    """Convert RaftlogError to ClientError.
+
+    A missing package and an embedded registry that can't start raise the former.
+    """
+    from raftlog.base.errors import RaftlogError
+
+    try:
+        yield
+    except RaftlogError as error:
+        raise ClientError(str(error)) from None

@@ -29,7 +29,13 @@ from raftlog.clients.admin.checked_calls import seconds_of
 from raftlog.clients.admin.connected import Connected
 from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.deadlines import TimeLimit
-from raftlog.clients.client.errors import ClientError, Interrupted, InvalidArgument, Refused
+from raftlog.clients.client.errors import (
+    ClientError,
+    Interrupted,
+    InvalidArgument,
+    Refused,
+    as_client_errors,
+)
 from raftlog.clients.client.interrupts import Interrupts
 from raftlog.clients.client.program_warnings import warn_program
 from raftlog.clients.client.progress import OnProgress, Progress
@@ -699,17 +705,3 @@ def _without_schema(record: record_types.Consumed) -> record_types.Consumed:
             "the value seems to have a schema, so where needs registry"
         )
     return record
-
-
-@contextmanager
-def as_client_errors() -> Iterator[None]:
-    """Convert RaftlogError to ClientError.
-
-    A missing package and an embedded registry that can't start raise the former.
-    """
-    from raftlog.base.errors import RaftlogError
-
-    try:
-        yield
-    except RaftlogError as error:
-        raise ClientError(str(error)) from None

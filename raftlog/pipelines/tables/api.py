@@ -20,9 +20,9 @@ from raftlog.base.text.shell import shell_command
 from raftlog.base.text.spelling import as_keyword
 from raftlog.clients.admin.arguments import one_name, timestamp_of, whole_number
 from raftlog.clients.admin.checked_calls import plain_integer
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound
+from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound, as_client_errors
 from raftlog.clients.client.session import TIMEOUT_S_DEFAULT
-from raftlog.clients.records.admin import Produced, as_client_errors
+from raftlog.clients.records.admin import Produced
 from raftlog.clients.records.librdkafka_producer.expiry import ExpiryCheck
 from raftlog.clients.records.librdkafka_producer.ignored_properties import warn_for_reader
 from raftlog.clients.records.librdkafka_producer.partitioners import (

@@ -30,11 +30,12 @@ from raftlog.clients.client.errors import (
     NotFound,
     Refused,
     Unreachable,
+    as_client_errors,
 )
 from raftlog.clients.client.lookups import LATEST, metadata_request
 from raftlog.clients.client.session import Session
 from raftlog.clients.client.wire import ALLOW
-from raftlog.clients.records.admin import RecordAdmin, as_client_errors
+from raftlog.clients.records.admin import RecordAdmin
 from raftlog.clients.records.captured.definition_reader import DefinitionReader
 from raftlog.clients.records.consuming import partitions_of
 from raftlog.clients.records.identity import mirror_configs, shared_ends

@@ -14,17 +14,14 @@ from datetime import date
 from typing import Any, get_args
 
 import msgspec
-from pydantic_core import SchemaValidator
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.client.errors import InvalidArgument, as_client_errors
 from raftlog.clients.client.session import Session
-from raftlog.clients.records.admin import as_client_errors
 from raftlog.clients.records.record import JobRecord, record_of
 from raftlog.clients.records.schemas.registry_access import open_registry
 from raftlog.clients.records.text.record_types import Consumed
 from raftlog.clients.registry.embedded import EmbeddedRegistry
 
-from .computed_fields import ignoring_computed_fields
 from .handlers import Reject
 
 
@@ -113,6 +110,9 @@ def _parser(value_type: Any, *, is_json: bool) -> Callable[[bytes], Any]:
 
 def _pydantic_parser(kind: Any) -> Callable[[bytes], Any]:
     from pydantic import TypeAdapter
+    from pydantic_core import SchemaValidator
+
+    from .computed_fields import ignoring_computed_fields
 
     adapter = TypeAdapter(kind)
     try:

@@ -19,6 +19,7 @@ from raftlog.clients.client.errors import ClientError
 from .configs import (
     BROKER,
     SET,
+    TIERED,
     TOPIC,
     Change,
     Resource,
@@ -29,7 +30,6 @@ from .configs import (
 )
 from .offsets import EARLIEST, EARLIEST_LOCAL, LATEST_TIERED, known_offsets
 
-TIERED: Final = "remote.storage.enable"
 OWNER_WAIT_S: Final = 7.0  # A broker needs five seconds to be sure that a clone has the archive.
 
 

@@ -35,6 +35,7 @@ OF_ONE_BROKER: Final = frozenset({BROKER, "broker-logger"})
 # The user's name for the configs of all brokers; in the protocol it is "".
 RESOURCES_PER_REQUEST_MAX: Final = 1000
 ALL_BROKERS: Final = "default"
+TIERED: Final = "remote.storage.enable"  # The setting of a topic that turns on tiered storage.
 
 # Sources and types of values, by the numbers of the protocol.
 DEFAULT_SOURCE: Final = "default"
