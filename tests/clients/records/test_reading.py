@@ -27,6 +27,7 @@ from raftlog.clients.records.record import Record
 from raftlog.clients.records.record_reader import membership, reader
 from raftlog.clients.records.record_reader.reader import Events, Following, Reader, Selection
 from raftlog.clients.records.share_groups import share_fetcher, share_membership, share_reader
+from raftlog.clients.records.share_groups.share_sessions import ShareSessions
 from raftlog.testing import Cluster
 
 LARGE_BYTES = 1_000_000
@@ -255,6 +256,14 @@ def test_a_large_count_does_not_use_them_up_either(
     assert [
         values(admin.consume("large-count", share_group="large-count", count=1)) for _ in range(3)
     ] == [[b"a"], [b"b"], [b"c"]]
+
+
+def test_an_assignment_ends_the_wait_of_a_member(cluster: Cluster, admin: Admin) -> None:
+    shared(cluster, admin, "woken")
+    session = Session(cluster.bootstrap_servers)
+    with closing(ShareSessions(session, "woken", ["woken"], on_outage=lambda: None)) as sessions:
+        while not sessions.member.assignment():
+            assert sessions.receive(wait_s=3600) is None
 
 
 def test_a_share_group_that_assigns_nothing_is_not_an_empty_topic(

@@ -8,10 +8,11 @@ from __future__ import annotations
 import base64
 import threading
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from raftlog.base.backoff import Backoff
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicId
 from raftlog.base.system.clocks import monotonic_s
@@ -25,6 +26,8 @@ JOINING: Final = 0  # Epochs of a member.
 LEAVING: Final = -1
 # The heartbeats pause if the caller has not come back for this long, as with max.poll.interval.ms.
 IDLE_S_MAX: Final = 300.0
+# The first heartbeat of a new group only prepares its partitions, which takes about one flush.
+UNASSIGNED_PAUSE_MS_FIRST: Final = 10
 
 type SharePlace = tuple[TopicId, int]
 
@@ -41,10 +44,19 @@ def new_member_id() -> str:
 
 
 class ShareMembership:
-    """Joins the group at once. Call `close` at the end."""
+    """Joins the group at once. Call `close` at the end.
+
+    The thread of the heartbeats calls `on_assignment` when the member has got an assignment.
+    """
 
     def __init__(
-        self, session: Session, group: str, topics: Sequence[str], client_id: str | None
+        self,
+        session: Session,
+        group: str,
+        topics: Sequence[str],
+        client_id: str | None,
+        *,
+        on_assignment: Callable[[], None],
     ) -> None:
         self.ids = {
             "group_id": group,
@@ -54,6 +66,10 @@ class ShareMembership:
         self._group = group
         self._client_id = client_id
         self._topics = topics
+        self._on_assignment = on_assignment
+        self._unassigned_pauses = Backoff(
+            first_ms=UNASSIGNED_PAUSE_MS_FIRST, max_ms=int(SEARCH_PAUSE_S_MAX * 1000)
+        )
         self.failure: ClientError | None = None  # The error of the last heartbeat.
         self._epoch = JOINING
         self._assigned: frozenset[SharePlace] = frozenset()
@@ -149,8 +165,12 @@ class ShareMembership:
                 for topic in answer.assignment.topic_partitions
                 for number in topic.partitions
             )
+            self._on_assignment()
         interval_s: float = max(answer.heartbeat_interval / 1000, RETRY_PAUSE_S)
-        return interval_s if self._assigned else min(interval_s, SEARCH_PAUSE_S_MAX)
+        if self._assigned:
+            self._unassigned_pauses.reset()
+            return interval_s
+        return min(interval_s, self._unassigned_pauses.next_pause_ms() / 1000)
 
     def _ask(self, brokers: Brokers, fields: dict[str, Any]) -> Any:
         answer = brokers.ask_coordinator(

@@ -94,7 +94,7 @@ class ShareSessions:
         self._second_threads = BrokerThreads(session)  # For `end_fetches`.
         self.wake = self._broker_threads.wake
         self.leaders = Leaders(session, self._broker_threads, topics, on_outage=on_outage)
-        self.member = ShareMembership(session, group, topics, client_id)
+        self.member = ShareMembership(session, group, topics, client_id, on_assignment=self.wake)
         self.asking: dict[Address, float] = {}  # When each open request was sent.
         self.renewal_s = 1.0  # How often to renew locks. It follows what the brokers report.
         self._sessions: dict[Address, ShareSession] = defaultdict(ShareSession)
@@ -226,7 +226,7 @@ class ShareSessions:
         self._broker_threads.send(Request(address, api_key, self.member.ids | epoch | fields))
 
     def receive(self, wait_s: float) -> Answer | None:
-        """Return the next answer, or None after `wait_s`, `wake` or new metadata.
+        """Return the next answer, or None after `wait_s`, `wake`, an assignment or new metadata.
 
         Raises ClientError if an error will not pass.
         """
