@@ -12,6 +12,7 @@ import struct
 from collections import deque
 from collections.abc import Iterable
 from decimal import Context, Decimal
+from functools import lru_cache
 from itertools import accumulate
 from typing import Any, Final
 
@@ -27,6 +28,7 @@ SINGLE_DIGITS: Final = range(6, 10)  # Nine digits distinguish all 32-bit floats
 # Indenting may add this many bytes, plus BLANKS_PER_BYTE for each byte of the text.
 BLANKS_FREE: Final = 4096
 BLANKS_PER_BYTE: Final = 16
+WANTED_NUMBERS_MAX: Final = 256  # A filter compares each record with the same few texts.
 _SINGLE: Final = struct.Struct("<f")
 _STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"')
 _STEPS: Final = dict(zip(b"[{,]}", (1, 1, 0, -1, -1), strict=True))
@@ -116,12 +118,7 @@ def is_equal(value: Any, text: str) -> bool:
     """
     if text_of(value) == text:
         return True
-    if not isinstance(value, (int, msgspec.Raw)) or isinstance(value, bool):
-        return False
-    try:
-        return Decimal(text_of(value)) == Decimal(text)
-    except ArithmeticError:
-        return False
+    return not isinstance(value, str) and order(value, text) == 0
 
 
 def order(value: Any, text: str) -> int | None:
@@ -131,10 +128,14 @@ def order(value: Any, text: str) -> int | None:
     be compared. Numbers are compared numerically, also in strings, such as the cells of a CSV file.
     Other strings are compared by their characters, which is right for dates.
     """
-    if isinstance(value, bool) or not isinstance(value, (str, int, msgspec.Raw)):
+    found: int | Decimal | None
+    if type(value) is int:
+        found = value
+    elif isinstance(value, (str, msgspec.Raw)):
+        found = _number(text_of(value))
+    else:
         return None
-    found = _number(text_of(value))
-    wanted = _number(text)
+    wanted = _wanted_number(text)
     if found is not None and wanted is not None:
         return (found > wanted) - (found < wanted)
     if found is None and wanted is None and isinstance(value, str):
@@ -150,6 +151,19 @@ def _number(text: str) -> Decimal | None:
     return None if number.is_nan() else number
 
 
+@lru_cache(WANTED_NUMBERS_MAX)
+def _wanted_number(text: str) -> int | Decimal | None:
+    """Like `_number`, but return a small whole number as an int, which is faster to compare."""
+    number = _number(text)
+    found = None if number is None else _as_int(number)
+    return number if found is None else found
+
+
+def _as_int(number: Decimal) -> int | None:
+    # Unlike `abs`, a comparison can't overflow.
+    return int(number) if -WHOLE_MAX < number < WHOLE_MAX and number == int(number) else None
+
+
 def whole(value: Any) -> Any:
     """Return a number like 2.0 as an integer, and anything else as it is.
 
@@ -158,10 +172,8 @@ def whole(value: Any) -> Any:
     if not isinstance(value, msgspec.Raw) or len(bytes(value)) >= DIGITS_MAX:
         return value
     number = _number(text_of(value))
-    # Unlike `abs`, a comparison can't overflow.
-    if number is not None and -WHOLE_MAX < number < WHOLE_MAX and number == int(number):
-        return int(number)
-    return value
+    found = None if number is None else _as_int(number)
+    return value if found is None else found
 
 
 def nearest(digits: str, *, is_single: bool = False) -> float:

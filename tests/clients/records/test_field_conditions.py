@@ -55,6 +55,25 @@ def test_conditions_select_what_they_say(where: str, offsets: list[int]) -> None
     assert selected(where) == offsets
 
 
+@pytest.mark.parametrize(
+    ("where", "offsets"),
+    [
+        ("n=1", [1, 2]),
+        ("n=1.0", [1, 2, 4]),
+        ("n=-0e5", [0]),
+        ("n>0.5", [1, 2, 4, 5]),
+        ("n<1.00000000000000000001", [0, 1, 2, 4]),
+        (f"n>{2**64}", [5]),
+        (f"n={2**64}.0", []),
+        ("n<1e999999999", [0, 1, 2, 4, 5]),
+        ("n>nan", []),
+    ],
+)
+def test_numbers_are_compared_exactly(where: str, offsets: list[int]) -> None:
+    values: list[dict[str, object]] = [{"n": each} for each in (0, 1, 1.0, True, "1.0", 2**64 + 1)]
+    assert selected(where, values=values) == offsets
+
+
 def test_each_repeated_condition_must_be_met() -> None:
     assert selected("s=new or s=paid", "t<100") == [0]
 
