@@ -41,12 +41,13 @@ class Found(NamedTuple):
     """The records of a page.
 
     `rest` has the offset range that is left for later pages in each partition. `searched` counts
-    all records that were read.
+    all records that were read, and `size_bytes` only those of the page.
     """
 
     records: list[Consumed]
     rest: dict[TopicPartition, tuple[int, int]]
     searched: int
+    size_bytes: int
 
     @property
     def is_complete(self) -> bool:
@@ -184,9 +185,14 @@ def read_page(
             ready = [lane for lane in lanes.values() if lane.found]
             if not ready:
                 break
-            records.append(max(ready, key=Lane.order).found.popleft())
-            page_bytes += size_of(records[-1])
-    return Found(records, {key: lane.rest() for key, lane in lanes.items()}, searched)
+            # Which lanes wait and which are ready changes only when one of them runs empty.
+            while page_bytes < PAGE_BYTES_MAX:
+                found = (max(ready, key=Lane.order) if len(ready) > 1 else ready[0]).found
+                records.append(found.popleft())
+                page_bytes += size_of(records[-1])
+                if not found or len(records) == count:
+                    break
+    return Found(records, {key: lane.rest() for key, lane in lanes.items()}, searched, page_bytes)
 
 
 def read_step(
@@ -203,6 +209,8 @@ def read_step(
     Return the number of records, or None if they are too large and nothing has changed.
     """
     before = {key: (lane.start, lane.end) for key, lane in lanes.items()}
+    # A plain pair equals a TopicPartition, and is faster to create for each record.
+    lanes_by_place: Mapping[tuple[str, int], Lane] = dict(lanes.items())
     count = 0
     size_bytes = 0
     windows = {key: lane.next_window(step) for key, lane in lanes.items()}
@@ -216,7 +224,7 @@ def read_step(
                 lane.found.clear()
             return None
         if (shown := prepare(record)) is not None:
-            lane = lanes[TopicPartition(record.topic, record.partition)]
+            lane = lanes_by_place[record.topic, record.partition]
             if lane.is_newest_first:
                 lane.found.appendleft(shown)
             else:
@@ -233,7 +241,9 @@ def next_step(step: int, *, seconds: float) -> int:
 
 def size_of(record: Consumed) -> int:
     size_bytes = len(record.key or b"") + len(record.value or b"")
-    return size_bytes + sum(len(name) + len(value or b"") for name, value in record.headers)
+    for name, value in record.headers:  # `sum` is slow for the many records without headers.
+        size_bytes += len(name) + len(value or b"")
+    return size_bytes
 
 
 def encode_offsets(offsets: Mapping[TopicPartition, int]) -> str:

@@ -48,7 +48,7 @@ from ..fields import (
 )
 from ..odd import odd_records
 from ..page import cluster_of, if_possible, linked, render_aside
-from ..reading import Found, decode_offsets, encode_offsets, read_page, size_of
+from ..reading import Found, decode_offsets, encode_offsets, read_page
 from ..rows import Rows
 from ..typed_times import parse_typed_time
 
@@ -60,7 +60,8 @@ NEWEST: Final = "newest"
 OLDEST: Final = "oldest"
 # The intended size of one chunk of an export.
 EXPORTED_BYTES: Final = 4_000_000
-EXPORTED_MAX: Final = 5000
+# A batch that two chunks share is unpacked twice, and librdkafka puts up to 10,000 records in one.
+EXPORTED_MAX: Final = 20_000
 FORMS: Final = {"csv": "text/csv; charset=utf-8", "jsonl": "application/x-ndjson"}
 # The longest search text, condition or list of partitions that the form accepts.
 FIELD_CHARS_MAX: Final = 1000
@@ -421,8 +422,7 @@ async def pages_of(
         count = None if count is None else count - len(found.records)
         if found.records:
             # A page is held in memory, so it has fewer records if they are large.
-            size_bytes = sum(map(size_of, found.records))
-            fitting = EXPORTED_BYTES * len(found.records) // max(size_bytes, 1)
+            fitting = EXPORTED_BYTES * len(found.records) // max(found.size_bytes, 1)
             size = min(max(fitting, RECORDS_PER_PAGE), EXPORTED_MAX)
 
 
