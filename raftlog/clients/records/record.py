@@ -158,7 +158,7 @@ def record_of(found: Consumed) -> ConsumedRecord:
 
     This skips the checks of `Record.__init__`, because every record in a topic must be readable.
     """
-    topic, partition, offset, timestamp_ms, key, value, headers = found[:7]
+    topic, partition, offset, timestamp_ms, key, value, headers, _, _, _, _ = found
     record = object.__new__(ConsumedRecord)
     parts = record.__dict__  # Assigning each item is faster than `update`.
     parts["value"] = value

@@ -155,9 +155,11 @@ class Guess:
             self._may_be_other |= any(len(each) > shortest and each[-1] == "0" for each in alike)
 
     def _add_objects(self, objects: Sequence[dict[str, Any]]) -> None:
-        names = [
-            name for name in dict.fromkeys(chain.from_iterable(objects)) if _is_valid_name(name)
-        ]
+        # Asking each object for each name would take long if most objects have few of the names.
+        values = defaultdict(list)
+        for name, value in chain.from_iterable(map(dict.items, objects)):
+            values[name].append(value)
+        names = list(filter(_is_valid_name, values))
         new = [name for name in names if name not in self._fields]
         room = FIELDS_MAX - self._root._field_count
         if self._depth and (len(new) > room or len(new) + len(self._fields) > NESTED_FIELDS_MAX):
@@ -165,10 +167,6 @@ class Guess:
             return
         self._fields |= {name: Guess(self) for name in new[:room]}
         self._root._field_count += len(new[:room])
-        # Asking each object for each name would take long if most objects have few of the names.
-        values = defaultdict(list)
-        for name, value in chain.from_iterable(map(dict.items, objects)):
-            values[name].append(value)
         for name in filter(self._fields.__contains__, names):
             self._fields[name].add(values[name])
 
