@@ -267,7 +267,8 @@ def test_a_dead_letter_is_decoded(
     work(topic, refuse, group=topic, ordered=True, until_empty=True, bootstrap_servers=servers)
     assert "overwrite newer state" in browser.get(f"/groups/{topic}/deliveries").text
     write(cli, topic, b"unread")
-    assert "and start the producers again" in browser.get(f"/topics/{topic}/partitions").text
+    refusal = browser.post(f"/topics/{topic}/partitions", data={"count": "9"})
+    assert "and start the producers again" in refusal.text
     page = html.unescape(browser.get(f"/groups/{topic}/deliveries").text)
     assert re.search(r'{"next": ?null}', page)
 
