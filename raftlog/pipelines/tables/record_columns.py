@@ -77,6 +77,8 @@ def _times_ms(column: pa.Array, warn: Callable[[str], None]) -> list[int | None]
         _warn_of_unit(column, warn)
     if not types.is_timestamp(column.type):
         column = _cast(column, TIMESTAMP, pa.timestamp("ms", "UTC"))
+    if column.null_count == len(column):
+        return _listed(column)
     per_second = PER_SECOND[column.type.unit]
     return [
         None if number is None else number * 1000 // per_second

@@ -21,7 +21,14 @@ from raftlog.clients.client.errors import ClientError, InvalidArgument
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.codec import Part, Schema, SchemaId
 from raftlog.clients.records.text.input_formats import Refuse
-from raftlog.clients.records.text.record_types import ANY_PARTITION, NOW, Chunk, Record, records_in
+from raftlog.clients.records.text.record_types import (
+    ANY_PARTITION,
+    CHUNK_RECORDS,
+    NOW,
+    Chunk,
+    Record,
+    records_in,
+)
 
 from .columns import KEY, OF_RECORD, PARTITION, RAW_VALUE, TIMESTAMP, TOMBSTONE
 from .decoding import kind_of
@@ -37,7 +44,6 @@ if TYPE_CHECKING:
     from raftlog.clients.records.schemas.registry import SchemaRegistry
 
 ROWS_PER_STEP: Final = 4096  # Only this many rows are Python objects at a time.
-ROWS_PER_CHUNK: Final = 256  # A sender looks for failures only between chunks.
 # The stored values of other extension types may mean anything.
 EXTENSIONS: Final = ("arrow.json", "arrow.uuid")
 RAW_VALUE_WINS: Final = (
@@ -235,8 +241,8 @@ class Rows:
                 [[*own, *self.headers] for own in parts.headers] if self.headers else parts.headers
             ),
             "partition": self._partitions(keys.texts.rows, own_keys, parts),
-            "timestamp_ms": [time_ms or NOW for time_ms in parts.times_ms],
-            "line": [line or b"" for line in lines],
+            "timestamp_ms": _filled(parts.times_ms, NOW),
+            "line": _filled(lines, b""),
             "as_bytes": as_bytes,
         }
         if has_other_forms:
@@ -336,13 +342,13 @@ def _chunks_of(step: _Step) -> list[Chunk]:
     keys, values, _ = shared.pop("key"), shared.pop("value"), shared.pop("line")
     if (
         step.problem is not None
-        or None in values
+        or not all(values)
         or keys.count(None) not in (0, len(keys))
         or any(column.count(column[0]) < len(column) for column in shared.values())
     ):
         return []
     rest = {name: column[0] for name, column in shared.items()}
-    cuts = (slice(start, start + ROWS_PER_CHUNK) for start in range(0, len(keys), ROWS_PER_CHUNK))
+    cuts = (slice(start, start + CHUNK_RECORDS) for start in range(0, len(keys), CHUNK_RECORDS))
     return [
         Chunk(Record(keys[cut.start], values[cut.start], **rest), keys[cut], values[cut])
         for cut in cuts
@@ -351,6 +357,13 @@ def _chunks_of(step: _Step) -> list[Chunk]:
 
 def _has_any(column: Sequence[object]) -> bool:
     return column.count(None) < len(column)
+
+
+def _filled[T](column: Sequence[T | None], default: T) -> Sequence[T | None]:
+    """Return the column with `default` for each null. Most have only nulls, or none."""
+    if all(column):
+        return column
+    return [each or default for each in column] if any(column) else [default] * len(column)
 
 
 def _without_tombstones(values: Contents, are_tombstones: Sequence[bool | None]) -> Contents:

@@ -10,11 +10,11 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from raftlog.clients.records.text.record_types import Chunk, parts_of
-from raftlog.pipelines.tables.writing import ROWS_PER_CHUNK, Rows
+from raftlog.clients.records.text.record_types import CHUNK_RECORDS, Chunk, parts_of
+from raftlog.pipelines.tables.writing import Rows
 from tests.waiting import WAIT_S
 
-COUNT = ROWS_PER_CHUNK + 1
+COUNT = CHUNK_RECORDS + 1
 
 
 @pytest.mark.parametrize(

@@ -31,7 +31,7 @@ COLUMNS = [
 @pytest.mark.parametrize("column", COLUMNS, ids=lambda column: str(column.type))
 def test_columns_give_the_same_bytes_as_rows(column: pa.Array) -> None:
     whole = pa.record_batch({'a "b"\n': column, "ü": column})
-    for batch in (whole, whole[1:], whole[:0], whole.select([])):
+    for batch in (whole, whole[1:], whole[:1], whole[1:2], whole[:0], whole.select([])):
         expected = list(map(exact_json.dumps, json_rows(batch)))
         assert json_objects(batch, UNKNOWN, is_avro=False) == expected
 

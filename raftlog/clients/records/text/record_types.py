@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from operator import add
 from types import MappingProxyType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast, final
 
 from raftlog.base.text.decimal_marks import DecimalMarks
 from raftlog.base.text.grouped import grouped, groups_of
@@ -13,6 +14,7 @@ type Headers = list[tuple[str, bytes | None]]
 
 ANY_PARTITION: Final = -1
 NOW: Final = 0  # With this timestamp, librdkafka uses the time of sending.
+CHUNK_RECORDS: Final = 256  # A sender looks for failures only between chunks.
 
 
 class Row(NamedTuple):
@@ -24,6 +26,7 @@ class Row(NamedTuple):
     key_column: str | None = None
 
 
+@final
 class Record(NamedTuple):
     """A record to produce."""
 
@@ -43,14 +46,19 @@ class Record(NamedTuple):
     is_decoded: bool = False  # It was read with a registry, from a topic with a schema.
 
 
+@final
 class Chunk(NamedTuple):
     """Records to produce that differ only in their keys and values. All have a key, or none."""
 
     first: Record
     keys: Sequence[bytes | None]
     values: Sequence[bytes]
+    # The rows of a CSV also differ in their `row`. This yields their records, from an index on.
+    rows_from: Callable[[int], Iterator[Record]] | None = None
 
     def records(self) -> Iterator[Record]:
+        if self.rows_from is not None:
+            return self.rows_from(0)
         rest = self.first[2:]
         # This takes half the time of `Record(…)`.
         return (tuple.__new__(Record, pair + rest) for pair in self.pairs())
@@ -62,8 +70,11 @@ class Chunk(NamedTuple):
         """Return the first of the largest records, and its index."""
         sizes = list(map(len, self.values))
         if self.first.key is not None:
-            sizes = [size + len(key or b"") for size, key in zip(sizes, self.keys, strict=True)]
+            keys = cast("Sequence[bytes]", self.keys)
+            sizes = list(map(add, sizes, map(len, keys), strict=True))
         index = sizes.index(max(sizes))
+        if self.rows_from is not None:
+            return index, next(self.rows_from(index))
         return index, self.first._replace(key=self.keys[index], value=self.values[index])
 
 
