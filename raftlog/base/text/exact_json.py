@@ -10,7 +10,7 @@ import math
 import re
 import struct
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from decimal import Context, Decimal
 from itertools import accumulate
 from typing import Any, Final
@@ -34,6 +34,7 @@ _NO_SIGNS: Final = bytes(byte for byte in range(256) if byte not in _STEPS)
 _ESCAPE: Final = re.compile(
     r"\\(?:u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|.)"
 )
+_ESCAPED_COLON: Final = re.compile(rb"\\u003[aA]")
 _FRACTION: Final = re.compile(r"(-?)(\d+)(?:\.(\d+))?(?:[eE]([+-]?\d+))?")
 
 
@@ -45,7 +46,9 @@ def _as_written(digits: str) -> msgspec.Raw:
     return msgspec.Raw(digits.encode())
 
 
-_DECODER: Final = msgspec.json.Decoder(float_hook=_as_written)
+_DECODER: Final = msgspec.json.Decoder(float_hook=msgspec.Raw)  # Like `_as_written`, but faster.
+_encode: Final = msgspec.json.encode
+_format: Final = msgspec.json.format
 _skip: Final = msgspec.json.Decoder(msgspec.Raw).decode
 
 
@@ -87,9 +90,30 @@ def loads_strictly(text: bytes | str) -> Any:
     return _STRICT_DECODER.decode(text)
 
 
+def load_all_strictly(texts: Sequence[bytes]) -> list[Any] | None:
+    """Return what `loads_strictly` returns for each text, several times faster.
+
+    The result is None if a text needs that function, which may still accept it.
+    """
+    try:
+        values = list(map(_DECODER.decode, texts))
+        kept = _encode(values)
+    except ValueError, RecursionError:
+        return None
+    # msgspec drops a repeated field, and with it a colon. Only an escaped colon could hide that.
+    given = b"".join(texts)
+    is_complete = kept.count(b":") == given.count(b":") and not _ESCAPED_COLON.search(given)
+    return values if is_complete else None
+
+
 def dumps(value: Any) -> bytes:
     """Write a value of `loads` in one line. Raises ValueError if it has a NaN."""
-    return in_one_line(msgspec.json.encode(value))
+    return _format(_encode(value), indent=0)
+
+
+def dump_all(values: Iterable[Any]) -> list[bytes]:
+    """Return what `dumps` returns for each value."""
+    return [_format(text, indent=0) for text in map(_encode, values)]
 
 
 def in_one_line(text: bytes) -> bytes:
@@ -97,7 +121,7 @@ def in_one_line(text: bytes) -> bytes:
 
     Raises ValueError, RecursionError.
     """
-    return msgspec.json.format(text, indent=0)
+    return _format(text, indent=0)
 
 
 def text_of(value: Any) -> str:

@@ -28,19 +28,14 @@ class TextFollows(Exception):
         self.line = line
 
 
-def documents_in(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
-    """Return each document with the number of its first line. Blank lines are left out.
+def documents_before_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+    """Yield each document of `numbered_lines` with the number of its first line.
 
     If the first line is a document, or is broken and followed by whole documents, each line is one
-    document. Otherwise, a document ends where its brackets close, and each element of an array is a
-    document. Text that is not JSON is passed on, so that the parser reports the error.
+    document. It then stops reading, and leaves the other lines to the caller. Otherwise, a document
+    ends where its brackets close, and each element of an array is a document. Text that is not JSON
+    is passed on, so that the parser reports the error.
     """
-    numbered = numbered_lines(lines)
-    return chain(documents_before_lines(numbered), numbered)
-
-
-def documents_before_lines(numbered: Iterator[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
-    """Like `documents_in`, but stop reading once it is certain that each line is one document."""
     numbered = _after_empty_arrays(numbered)
     first = next(numbered, None)
     if first is None:
@@ -62,7 +57,7 @@ def documents_unless_lines(
     may_be_log: bool,
     has_records: Callable[[list[Any], bool], bool],
 ) -> Iterator[tuple[int, bytes]] | None:
-    """Like `documents_in`, for input that may be any text. Return None if each line is a record.
+    """Return the documents of input that may be any text, or None if each line is a record.
 
     It reads only as many lines as it needs to decide, because a pipe may have no more yet.
 
@@ -167,11 +162,11 @@ def _begins_broken(ahead: list[tuple[int, bytes]], numbered: Iterator[tuple[int,
     )
 
 
-def numbered_lines(lines: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+def numbered_lines(lines: Iterable[bytes], first_number: int = 1) -> Iterator[tuple[int, bytes]]:
     """Return the lines that are not blank, with their numbers and without their line ends."""
     return (
         (number, line.rstrip(b"\r\n"))
-        for number, line in enumerate(lines, 1)
+        for number, line in enumerate(lines, first_number)
         if line and not line.isspace()
     )
 

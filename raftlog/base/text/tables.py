@@ -9,6 +9,7 @@ import csv
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
+from typing import Final
 
 from .decoding import FIX, decode_line
 from .table_layout import (
@@ -22,6 +23,12 @@ from .table_layout import (
     problem_of,
     recognise,
 )
+
+# A group of rows ends at either limit.
+GROUP_ROWS_MAX: Final = 512
+GROUP_BYTES_MAX: Final = 256 * 1024
+
+type Cells = dict[str, str]  # The texts of a row by column.
 
 
 class Table:
@@ -55,7 +62,8 @@ class Table:
         self._note = note
         self._spell = options.spell
         csv.field_size_limit(FIELD_CHARS_MAX)
-        text = _lines_with_newlines(_decoded(lines, fix))
+        self._read_bytes = 0
+        text = _lines_with_newlines(self._decoded(lines, fix))
         ahead = Ahead(text)
         self._layout = recognise(ahead, options)
         self._may_be_short = options.may_be_short
@@ -69,7 +77,7 @@ class Table:
         elif self._layout.note is not None:
             note(self._layout.note)
 
-    def __iter__(self) -> Iterator[dict[str, str]]:
+    def __iter__(self) -> Iterator[Cells]:
         """Yield the rows. Raises TableProblem, NotText."""
         layout = self._layout
         names = layout.names
@@ -95,7 +103,7 @@ class Table:
                 if not row:
                     blanks += width == 1
                 elif len(row) == width and is_plain and row[0].strip():
-                    yield dict(zip(names, row, strict=True))
+                    yield dict(zip(names, row))  # noqa: B905  `strict` would take a third longer.
                 # Spreadsheets write an empty row as separators only. Such a row is skipped.
                 elif any(map(str.strip, row)) or width == 1:
                     try:
@@ -115,7 +123,44 @@ class Table:
                 'write "" for a row whose only cell is empty'
             )
 
-    def _fitted(self, row: list[str], place: str) -> dict[str, str]:
+    def groups(self) -> Iterator[tuple[list[Cells], list[int]]]:
+        """Yield many rows at a time, with the numbers of their first lines.
+
+        It waits for further rows, so it does not suit a pipe. An error is raised after the rows
+        before it.
+        """
+        rows: list[Cells] = []
+        numbers: list[int] = []
+        end_bytes = GROUP_BYTES_MAX
+        try:
+            for row in self:
+                rows.append(row)
+                numbers.append(self.line)
+                if len(rows) == GROUP_ROWS_MAX or self._read_bytes >= end_bytes:
+                    yield rows, numbers
+                    rows = []
+                    numbers = []
+                    end_bytes = self._read_bytes + GROUP_BYTES_MAX
+        except Exception:
+            if rows:
+                yield rows, numbers
+            raise
+        if rows:
+            yield rows, numbers
+
+    def _decoded(self, lines: Iterable[bytes], fix: str) -> Iterator[str]:
+        number = 0
+        line = b""
+        try:
+            for line in lines:
+                number += 1
+                self._read_bytes += len(line)
+                # On Windows, Python's `csv` can end a line with two carriage returns.
+                yield line[:-3].decode() + "\n" if line.endswith(b"\r\r\n") else line.decode()
+        except UnicodeDecodeError:
+            decode_line(line, f"line {number}", fix=fix)  # This raises NotText with the reason.
+
+    def _fitted(self, row: list[str], place: str) -> Cells:
         """Return the cells by column, for a row that is short or long, or has unnamed columns.
 
         A column without a name is left out where it is empty. Raises TableProblem.
@@ -149,18 +194,6 @@ class Table:
             f"it has {count}, separated by {separator}, "
             f"for {len(names)} column{'s' if len(names) > 1 else ''} ({listed(names)})"
         )
-
-
-def _decoded(lines: Iterable[bytes], fix: str) -> Iterator[str]:
-    number = 0
-    line = b""
-    try:
-        for line in lines:
-            number += 1
-            # On Windows, Python's `csv` can end a line with two carriage returns.
-            yield line.decode() if line[-3:] != b"\r\r\n" else line[:-3].decode() + "\n"
-    except UnicodeDecodeError:
-        decode_line(line, f"line {number}", fix=fix)  # This raises NotText with the reason.
 
 
 def _lines_with_newlines(text: Iterator[str]) -> Iterator[str]:

@@ -1,13 +1,14 @@
 """JSON keeps its digits, however it is laid out."""
 
 import json
+from itertools import chain
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raftlog.base.text import exact_json
-from raftlog.base.text.json_documents import documents_in
+from raftlog.base.text.json_documents import documents_before_lines, numbered_lines
 
 NUMBERS = (
     b'{"a": 10.00, "b": [12345678901234567.5, 1e400, -0.0], "c": 123456789012345678901234567890}'
@@ -80,9 +81,10 @@ def test_equal_json_has_one_canonical_text():
     ],
 )
 def test_the_documents_of_a_file(text, documents):
+    numbered = numbered_lines(text.encode().splitlines(keepends=True))
     assert [
         (number, document.decode())
-        for number, document in documents_in(text.encode().splitlines(keepends=True))
+        for number, document in chain(documents_before_lines(numbered), numbered)
     ] == documents
 
 

@@ -6,10 +6,15 @@ import tracemalloc
 
 import pytest
 
+from raftlog.base.text import tables
 from raftlog.base.text.decoding import lines_of
 from raftlog.clients.client.errors import ClientError
 from raftlog.clients.records.librdkafka_producer.file_check import read_through
-from raftlog.clients.records.text.input_formats import records_of_lines
+from raftlog.clients.records.text.input_formats import (
+    records_of_csv,
+    records_of_json,
+    records_of_lines,
+)
 from raftlog.clients.records.text.record_types import Chunk, parts_of
 
 ROWS = b"".join(b'{"id": %d}\n' % number for number in range(20))
@@ -49,6 +54,73 @@ def test_the_check_names_the_largest_record_of_a_chunk(options):
     needs = read_through(records_of(lines_of(io.BytesIO(data)), **options))
     assert needs.size_place == "record 21"
     assert needs == read_through(records_of(io.BytesIO(data), **options))
+
+
+def until_error(records):
+    found = []
+    try:
+        for record in records:
+            # Each reading has its own decimal marks.
+            found.append(record._replace(row=record.row and record.row[:2]))  # noqa: PERF401
+    except ClientError as error:
+        found.append(str(error))
+    return found
+
+
+@pytest.mark.parametrize("usual", [b'{"value": "a:b"}', b'{"key": "k", "value": "\\u00e9"}'])
+@pytest.mark.parametrize(
+    "odd",
+    [
+        *ODD_LINES,
+        b'{"value": "v"}',
+        b'{"key": "k"}',
+        b'{"key": "", "value": ""}',
+        b'{"key": null, "value": "v"}',
+        b'{"key": 1.50, "value": {"a": 1e400}}',
+        b'{"key": "k", "value": null}',
+        b'{"value": "v", "partition": 1}',
+        b'{"key": "k", "value": "v", "timestamp": 1700000000000}',
+        b'{"key": "k", "value": "v", "value": "w"}',
+        b'{"key": "k", "value": "v", "value": "\\u003A"}',
+        b'{"key": "k", "value": {"a": 1, "a": 1}}',
+        b'{"key": "k", "value": "\\ud800"}',
+        b'{"key": "k", "value": NaN}',
+        b'["key", "value"]',
+    ],
+)
+def test_json_lines_in_blocks_are_like_single_ones(usual, odd):
+    data = b"\n" + (usual + b"\n") * 9 + odd + b"\n" + (usual + b"\n") * 9 + b"bad"
+    options = {"headers": [("h", b"1")], "partition": None}
+    expected = until_error(records_of_json(io.BytesIO(data), **options))
+    for chunk_bytes in (1, 70, 1000):
+        lines = lines_of(io.BytesIO(data), chunk_bytes=chunk_bytes)
+        assert until_error(records_of_json(lines, **options)) == expected
+
+
+def rows_of(data, **options):
+    return records_of_csv(io.BytesIO(data), headers=[], partition=-1, **options)
+
+
+@pytest.mark.parametrize("key_column", [None, "id"])
+@pytest.mark.parametrize("odd", [b"", b" ,x", b'7,"a\nb"', b"7,a,b", b"7,\xe9", b'7,"open'])
+def test_rows_in_chunks_are_like_single_ones(monkeypatch, key_column, odd):
+    monkeypatch.setattr(tables, "GROUP_ROWS_MAX", 7)
+    data = b"id,name\n" + b"1,tea\n" * 60 + odd + b"\n" + b"2,the largest\n" * 9
+    expected = until_error(rows_of(data, key_column=key_column))
+    assert until_error(rows_of(data, key_column=key_column, is_checked=True)) == expected
+
+
+def test_the_check_names_the_line_of_the_largest_row():
+    data = b'id,name\n1,"t\nea"\n2,the largest\n3,tea\n'
+    (chunk,) = parts_of(rows_of(data, key_column="id", is_checked=True))
+    assert chunk.keys == [b"1", b"2", b"3"]
+    assert read_through(rows_of(data, key_column="id", is_checked=True)).size_place == "line 4"
+
+
+def test_a_chunk_has_few_large_rows():
+    data = b"id,name\n" + b"1,%b\n" % (b"x" * tables.GROUP_BYTES_MAX) * 80
+    chunks = parts_of(rows_of(data, key_column=None, is_checked=True))
+    assert {len(chunk.values) for chunk in chunks} == {1}
 
 
 def test_the_rest_of_a_begun_chunk_is_not_lost():

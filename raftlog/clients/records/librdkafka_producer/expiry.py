@@ -23,7 +23,7 @@ from raftlog.clients.client.deadlines import limited, until
 from raftlog.clients.client.errors import ClientError, NotFound
 from raftlog.clients.client.session import Session
 from raftlog.clients.records.text.input_formats import take_or_raise
-from raftlog.clients.records.text.record_types import NOW, Record
+from raftlog.clients.records.text.record_types import NOW, Chunk, Part, Record, parts_of, records_in
 from raftlog.clients.records.text.rejects import RefusedLines
 
 from .file_check import place_of
@@ -107,16 +107,25 @@ class ExpiryCheck:
     def unexpired(
         self, records: Iterable[Record], rejects: RefusedLines | None, *, is_copy: bool = False
     ) -> Iterator[Record]:
-        """Yield the records. Raise ClientError at an expired one, unless `rejects` takes it.
+        """Return the records. An expired one raises ClientError, unless `rejects` takes it.
 
         `is_copy` means that the records were read from a topic, even if they do not name it.
         """
-        for number, record in enumerate(records, 1):
-            if record.timestamp_ms > NOW and self._has_expired(record, is_copy=is_copy):
-                problem = ClientError(f"{place_of(record, number)}: {self._reason(record)}")
-                take_or_raise(None if rejects is None else rejects.add, record.line, problem)
+        return records_in(self._unexpired(parts_of(records), rejects, is_copy=is_copy))
+
+    def _unexpired(
+        self, parts: Iterator[Part], rejects: RefusedLines | None, *, is_copy: bool
+    ) -> Iterator[Part]:
+        count = 0
+        for part in parts:
+            first, length = (part.first, len(part.values)) if isinstance(part, Chunk) else (part, 1)
+            if first.timestamp_ms > NOW and self._has_expired(first, is_copy=is_copy):
+                for number, record in enumerate(records_in([part]), count + 1):
+                    problem = ClientError(f"{place_of(record, number)}: {self._reason(record)}")
+                    take_or_raise(None if rejects is None else rejects.add, record.line, problem)
             else:
-                yield record
+                yield part
+            count += length
 
     @cached_property
     def _target(self) -> _Retention:

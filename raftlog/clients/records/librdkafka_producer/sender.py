@@ -187,7 +187,7 @@ class Sender:
                 refresh()
                 self.interrupts.check()
             self._send(part)
-            if self.sent % poll_every == 0 or isinstance(part, Chunk):
+            if self.sent % poll_every == 0 or type(part) is Chunk:
                 self._poll(0)
                 self._note_answers()
                 refresh()
@@ -324,21 +324,21 @@ class Sender:
         record.
         """
         pairs: Iterable[tuple[bytes | None, bytes | None]]
-        record, pairs = (
-            (part.first, part.pairs()) if isinstance(part, Chunk) else (part, [part[:2]])
-        )
-        key, _, headers, partition, timestamp_ms = record[:5]
+        if type(part) is Record:
+            record = part
+            pairs = ((part.key, part.value),)
+        else:
+            record = part.first
+            pairs = part.pairs()
+        headers: Any = record.headers or None
+        partition = record.partition
+        timestamp_ms = record.timestamp_ms
         report: Callable[[KafkaError | None, Message], None] = self._delivered
         if self._rejects is not None:
-            if key is None and self._why_key_needed is not None:
+            if record.key is None and self._why_key_needed is not None:
                 self._refuse_keyless(record, self._why_key_needed)
                 return
             report = partial(self._delivered_or_rejected, record)
-        # confluent-kafka reads keyword arguments slowly, so only records that need them get them.
-        produce = self._producer.produce
-        if headers or timestamp_ms != NOW:
-            extras: dict[str, Any] = {"timestamp": timestamp_ms, "headers": headers or None}
-            produce = partial(produce, **extras)
         if timestamp_ms != NOW and (
             text := self.expiry_watch.warning(self._topic, timestamp_ms, self._configs)
         ):
@@ -348,10 +348,24 @@ class Sender:
             self._answered_s = monotonic_s()
             self._answered_count = self.acknowledged
         topic = self._topic
+        produce = self._producer.produce
+        # confluent-kafka reads keyword arguments slowly, so only records that need them get them.
+        is_plain = headers is None and timestamp_ms == NOW
         for key, value in pairs:
             while True:
                 try:
-                    produce(topic, value, key, partition, report)
+                    if is_plain:
+                        produce(topic, value, key, partition, report)
+                    else:
+                        produce(
+                            topic,
+                            value,
+                            key,
+                            partition,
+                            report,
+                            timestamp=timestamp_ms,
+                            headers=headers,
+                        )
                     self.sent += 1
                     break
                 except BufferError:

@@ -13,7 +13,14 @@ from raftlog.clients.admin.queries.topics import create_partitions
 from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError, NotAuthorized
 from raftlog.clients.client.session import Session
-from raftlog.clients.records.text.record_types import ANY_PARTITION, Record
+from raftlog.clients.records.text.record_types import (
+    ANY_PARTITION,
+    Chunk,
+    Part,
+    Record,
+    parts_of,
+    records_in,
+)
 
 if TYPE_CHECKING:
     from confluent_kafka import Producer
@@ -34,22 +41,27 @@ def with_partitions(
     note: Callable[[str], None],
     is_table: bool = False,
 ) -> Iterator[Record]:
-    """Yield the records, and add partitions to the new topic before a record needs them.
+    """Return the records, and add partitions to the new topic before a record needs them.
 
     If this cluster has the original topic, the mirror gets as many partitions at once. New records
     with the same keys then go to the same partitions. The rows of a table do not name their
-    original. Raises ClientError.
+    original. The iterator raises ClientError.
     """
-    count = 0
-    for record in records:
-        has_original_partition = (record.source or is_table) and record.partition != ANY_PARTITION
-        if has_original_partition and count <= record.partition < PARTITIONS_MAX:
-            with Brokers(session) as brokers:
-                original_count = 0 if count or is_table else _count_of(brokers, record.source)
-                wanted = max(record.partition + 1, original_count)
-                count = _grow(brokers, topic, wanted, note)
-            _wait_until_known(producer, topic, count, timeout_s=session.timeout_s)
-        yield record
+
+    def grown(parts: Iterator[Part]) -> Iterator[Part]:
+        count = 0
+        for part in parts:
+            record = part.first if isinstance(part, Chunk) else part
+            is_placed = (record.source or is_table) and record.partition != ANY_PARTITION
+            if is_placed and count <= record.partition < PARTITIONS_MAX:
+                with Brokers(session) as brokers:
+                    original_count = 0 if count or is_table else _count_of(brokers, record.source)
+                    wanted = max(record.partition + 1, original_count)
+                    count = _grow(brokers, topic, wanted, note)
+                _wait_until_known(producer, topic, count, timeout_s=session.timeout_s)
+            yield part
+
+    return records_in(grown(parts_of(records)))
 
 
 def may_add_partitions(session: Session, topic: str) -> bool:

@@ -20,7 +20,7 @@ from raftlog.clients.client.deadlines import limited, until
 from raftlog.clients.client.errors import ClientError
 from raftlog.clients.client.session import Session
 from raftlog.clients.records.librdkafka_producer.recent_records import Recent
-from raftlog.clients.records.text.record_types import Record
+from raftlog.clients.records.text.record_types import Chunk, Part, Record, parts_of, records_in
 from raftlog.clients.registry import records as stored
 
 from .codec import Headers, frame_of
@@ -100,16 +100,20 @@ def _registry_form(spell: Spelling) -> str:
 
 
 def without_decoded(records: Iterable[Record], spell: Spelling) -> Iterator[Record]:
-    """Yield the records. Raise ClientError at one that a copy would store without its schema."""
+    """Return the records. The iterator raises ClientError at one that would lose its schema."""
+    return records_in(_undecoded(parts_of(records), spell))
+
+
+def _undecoded(parts: Iterator[Part], spell: Spelling) -> Iterator[Part]:
     form = _registry_form(spell)
-    for record in records:
-        if record.is_decoded:
+    for part in parts:
+        if (part.first if isinstance(part, Chunk) else part).is_decoded:
             raise ClientError(
                 "the input was decoded with a schema registry, so the copy would lose its schema; "
                 f"{form.format(ANY_REGISTRY)} or {form.format(LOCAL)} encodes it again, "
                 f"and {form.format(NO_REGISTRY)} sends it as plain JSON"
             )
-        yield record
+        yield part
 
 
 def without_plain_values(

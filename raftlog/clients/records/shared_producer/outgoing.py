@@ -5,7 +5,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator
 from importlib import import_module
-from typing import Final
+from itertools import batched
+from typing import Any, Final
 
 from raftlog.base.text.grouped import groups_of
 from raftlog.clients.client.errors import InvalidArgument, Refused
@@ -17,7 +18,7 @@ from .publisher import Call
 from .waiting import run_blocking
 
 TRACE_HEADERS: Final = ("traceparent", "tracestate")
-_DEFAULTS: Final = record_types.Record(None, None, [])[3:]
+_new: Final = tuple.__new__
 
 
 class Conversion:
@@ -28,13 +29,25 @@ class Conversion:
         self._partition_count = topic.limits.partition_count
         self._number = 0
         self._trace = _trace_headers()
+        self._after_value = record_types.Record(None, None, self._trace)[2:]
         self._source_counts: dict[str, int] = {}  # The partitions of each topic that jobs are from.
 
     def all_outgoing(self, items: Iterable[object]) -> Iterator[record_types.Record]:
         """Convert the items of a call that may block."""
+        if type(items) in (list, tuple):  # Another iterable may block, so it is not read ahead.
+            return record_types.records_in(self._parts_of_list(items))
         return record_types.records_in(self._parts(groups_of(items)))
 
-    def _parts(self, items: Iterator[object]) -> Iterator[record_types.Part]:
+    def _parts_of_list(self, items: Iterable[Any]) -> Iterator[record_types.Part]:
+        for group in batched(items, record_types.CHUNK_RECORDS, strict=False):
+            if set(map(type, group)) == {bytes}:
+                first = self.outgoing(group[0])
+                self._number += len(group) - 1
+                yield record_types.Chunk(first, [None] * len(group), group)
+            else:
+                yield from self._parts(group)
+
+    def _parts(self, items: Iterable[object]) -> Iterator[record_types.Part]:
         for item in items:
             if type(item) is bytes:  # It is no copy.
                 yield self.outgoing(item)
@@ -76,7 +89,7 @@ class Conversion:
         self._number += 1
         if type(record) is bytes:
             # This takes half the time of `Record(…)`.
-            return tuple.__new__(record_types.Record, (None, record, [*self._trace], *_DEFAULTS))
+            return _new(record_types.Record, (None, record) + self._after_value)  # noqa: RUF005
         number = self._number
         if isinstance(record, record_types.Record):  # The rows of a table arrive in this form.
             return record

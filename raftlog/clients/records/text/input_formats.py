@@ -7,7 +7,8 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial, wraps
-from itertools import chain, count
+from itertools import chain
+from operator import itemgetter
 from typing import Any, Final
 
 from raftlog.base.text import exact_json
@@ -19,19 +20,27 @@ from raftlog.base.text.json_documents import (
     ARRAY_OF_OBJECTS,
     TextFollows,
     documents_before_lines,
-    documents_in,
     documents_unless_lines,
     numbered_lines,
 )
 from raftlog.base.text.spelling import Spelling, as_option
 from raftlog.base.text.table_layout import Options, TableProblem
-from raftlog.base.text.tables import Table
+from raftlog.base.text.tables import Cells, Table
 from raftlog.base.text.times import timestamp_of
 from raftlog.clients.client.errors import ClientError
 
 from . import hints
 from .field_paths import MISSING, field_in
-from .record_types import ANY_PARTITION, NOW, Chunk, Headers, Part, Record, Row, records_in
+from .record_types import (
+    ANY_PARTITION,
+    NOW,
+    Chunk,
+    Headers,
+    Part,
+    Record,
+    Row,
+    records_in,
+)
 from .rejects import RefusedLines, csv_line
 
 type Refuse = Callable[[bytes, str], None]  # Takes a line that can't be sent, and the reason.
@@ -109,7 +118,8 @@ def records_of_lines(
         keys = [key] * len(values)
         if key_field is not None:
             try:
-                keys = list(map(key_of, values, count(first_number)))
+                numbered = enumerate(values, first_number)
+                keys = [_key_in(line, key_field, at, has_schema, spell) for at, line in numbered]
             except ClientError:
                 return None
         elif must_be_json and not are_plain_json(values):
@@ -187,11 +197,7 @@ def records_of_lines(
                 ahead = [text.line]
 
         for block in chain(ahead, groups_of(lines)):
-            values = block.split(b"\n")
-            if block.endswith(b"\n"):
-                values.pop()
-            if b"\r" in block:
-                values = [value.rstrip(b"\r") for value in values]
+            values = _lines_in(block)
             first_number = number + 1
             number += len(values)
             # Only the first line that is not UTF-8 is looked at, so there is at most one warning.
@@ -210,6 +216,14 @@ def records_of_lines(
                         yield record
     except NotText as error:
         raise ClientError(str(error)) from None
+
+
+def _lines_in(block: bytes) -> list[bytes]:
+    """Return the lines of a block without their ends."""
+    lines = block.split(b"\n")
+    if block.endswith(b"\n"):
+        lines.pop()
+    return [line.rstrip(b"\r") for line in lines] if b"\r" in block else lines
 
 
 def _has_records(
@@ -314,6 +328,7 @@ def _key_in(line: bytes, path: str, number: int, has_schema: bool, spell: Spelli
     raise ClientError(f"line {number}: the field {path!r} is {state}, so the record has no key")
 
 
+@_as_records
 def records_of_csv(
     lines: Iterable[bytes],
     *,
@@ -326,7 +341,7 @@ def records_of_csv(
     rejects: RefusedLines | None = None,
     is_checked: bool = False,
     is_assumed: bool = False,
-) -> Iterator[Record]:
+) -> Iterator[Part]:
     """Yield a record for each row. Its value is a JSON object with the row's texts by column.
 
     `note` gets what the user should know about the table. Raises ClientError, which names the line,
@@ -337,6 +352,41 @@ def records_of_csv(
     def line_of(row: Sequence[str]) -> bytes:
         # Semicolons stay, because the meaning of `1.250` depends on them.
         return csv_line(row, SEMICOLON if table.separator == SEMICOLON else ",")
+
+    def records_of(rows: Iterable[tuple[Cells, int, bytes]]) -> Iterator[Record]:
+        """Each row has its cells, the number of its first line, and its JSON."""
+        for fields, number, value in rows:
+            row_key = key if key_column is None else fields[key_column].encode()
+            line = (
+                b"" if rejects is None else line_of([fields.get(name, "") for name in table.names])
+            )
+            if key_column is not None and not fields[key_column].strip():
+                problem = ClientError(
+                    f"line {number}: the column {key_column!r} is empty, so the record has no "
+                    f"key; {options.spell('rejects')} collects such rows"
+                )
+                take_or_raise(None if rejects is None else rejects.add, line, problem)
+                continue
+            row = _new(Row, (fields, number, marks, key_column))
+            yield _new(Record, (row_key, value, headers, partition, NOW, line, row, *_AFTER_ROW))
+            # The row was refused, but that is not enough: earlier rows may have been misread.
+            if marks.conflict:
+                raise ClientError(f"line {number}: {marks.conflict}")
+
+    def parts_in(cells: list[Cells], numbers: list[int]) -> Iterable[Part]:
+        """Return the rows as one chunk, unless one of them has no key."""
+        values = exact_json.dump_all(cells)
+
+        def rows_from(index: int) -> Iterator[Record]:
+            return records_of(zip(cells[index:], numbers[index:], values[index:], strict=True))
+
+        keys: Sequence[bytes | None] = [key] * len(cells)
+        if key_column is not None:
+            texts = list(map(itemgetter(key_column), cells))
+            if not all(map(str.strip, texts)):
+                return rows_from(0)
+            keys = list(map(str.encode, texts))
+        return [Chunk(next(rows_from(0)), keys, values, rows_from)]
 
     refuse = (
         None if rejects is None else lambda row, problem: rejects.add(line_of(row), str(problem))
@@ -354,24 +404,12 @@ def records_of_csv(
         marks = DecimalMarks(
             options.decimal_mark, options.spell, separator=table.separator, is_checked=is_checked
         )
-        for fields in table:
-            row_key = key if key_column is None else fields[key_column].encode()
-            line = (
-                b"" if rejects is None else line_of([fields.get(name, "") for name in table.names])
-            )
-            if key_column is not None and not fields[key_column].strip():
-                problem = ClientError(
-                    f"line {table.line}: the column {key_column!r} is empty, so the record has no "
-                    f"key; {options.spell('rejects')} collects such rows"
-                )
-                take_or_raise(None if rejects is None else rejects.add, line, problem)
-                continue
-            row = _new(Row, (fields, table.line, marks, key_column))
-            start = (row_key, exact_json.dumps(fields), headers, partition, NOW, line, row)
-            yield _new(Record, start + _AFTER_ROW)
-            # The row was refused, but that is not enough: earlier rows may have been misread.
-            if marks.conflict:
-                raise ClientError(f"line {table.line}: {marks.conflict}")
+        # A pipe may have no further row yet, and `rejects` must get its rows in their order.
+        if is_checked and rejects is None:
+            for cells, numbers in table.groups():
+                yield from parts_in(cells, numbers)
+        else:
+            yield from records_of((row, table.line, exact_json.dumps(row)) for row in table)
         if marks.doubt:
             raise ClientError(marks.doubt)
     except TableProblem as error:
@@ -381,6 +419,7 @@ def records_of_csv(
         raise ClientError(str(error)) from None
 
 
+@_as_records
 def records_of_json(
     lines: Iterable[bytes],
     *,
@@ -388,34 +427,74 @@ def records_of_json(
     partition: int | None,
     refuse: Refuse | None = None,
     spell: Spelling = as_option,
-) -> Iterator[Record]:
+) -> Iterator[Part]:
     """Yield a record for each JSON document, in the form that `consume --json` prints.
 
     Raises ClientError, which names the line, unless `refuse` takes it.
 
     `headers` are added to each record. `partition` replaces the one in the line if it is not None.
     """
-    try:
-        for number, line in documents_in(lines):
+    number = 0  # The last line that was read.
+
+    def records_of(
+        documents: Iterable[tuple[int, bytes]], parsed: Iterator[Any] | None = None
+    ) -> Iterator[Record]:
+        nonlocal number
+        keeps_line = refuse is not None
+        for number, line in documents:
             try:
-                record = record_of_json(line, spell, headers, partition, refuse is not None)
+                fields = exact_json.loads_strictly(line) if parsed is None else next(parsed)
+                record = record_of_json(fields, line, spell, headers, partition, keeps_line)
             except (ValueError, RecursionError) as error:
                 reason = f"line {number} is not a valid record: {_reason(error, spell)}"
                 take_or_raise(refuse, line, ClientError(reason))
             else:
                 yield record
+
+    def chunk_of(documents: list[Any], first_line: bytes) -> Chunk | None:
+        """Return None unless the documents have only keys and values, and these are strings."""
+        try:
+            first = record_of_json(documents[0], first_line, spell, headers, partition, False)
+            values = _strings_in(documents, "value")
+            keys = [None] * len(values) if first.key is None else _strings_in(documents, "key")
+        except ValueError, RecursionError, KeyError, TypeError:
+            return None
+        field_count = 1 if first.key is None else 2
+        return Chunk(first, keys, values) if set(map(len, documents)) == {field_count} else None
+
+    try:
+        lines = fused(lines)
+        yield from records_of(documents_before_lines(numbered_lines(lines)))
+        for block in groups_of(lines):
+            texts = _lines_in(block)
+            numbered = numbered_lines(texts, number + 1)
+            last_number = number + len(texts)
+            parsed = exact_json.load_all_strictly(texts) if len(texts) > 1 else None
+            if parsed is None:
+                yield from records_of(numbered)
+            elif refuse is None and (chunk := chunk_of(parsed, texts[0])):
+                yield chunk
+            else:
+                yield from records_of(enumerate(texts, number + 1), iter(parsed))
+            number = last_number
     except NotText as error:
         raise ClientError(str(error)) from None
 
 
+def _strings_in(documents: list[Any], name: str) -> list[bytes]:
+    """Return a field of each document. Raises KeyError or TypeError unless all are strings."""
+    return list(map(str.encode, map(itemgetter(name), documents)))
+
+
 def record_of_json(
+    fields: Any,
     line: bytes,
     spell: Spelling,
     more_headers: Headers,
     chosen_partition: int | None,
     keeps_line: bool,
 ) -> Record:
-    """Parse one record in the form that `consume --json` prints.
+    """Return the record of a line in the form that `consume --json` prints. `fields` is its JSON.
 
         {"key": "k", "value": "v", "headers": [["h", "text"]], "timestamp": 1700000000000}
 
@@ -428,7 +507,6 @@ def record_of_json(
     `more_headers` are added, and `chosen_partition` replaces the line's unless it is None.
     Raises ValueError for anything else, so that no part of a line is lost.
     """
-    fields = exact_json.loads_strictly(line)
     if not isinstance(fields, dict):
         raise ValueError("it is not a JSON object")
     if not RECORD_FIELDS.issuperset(fields):
