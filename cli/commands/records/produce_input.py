@@ -13,7 +13,7 @@ from typing import BinaryIO, Final
 
 from raftlog.base.text.compression import Damaged
 from raftlog.base.text.decoding import lines_of_blocks
-from raftlog.base.text.grouped import groups_of
+from raftlog.base.text.item_groups import groups_of
 from raftlog.base.text.spelling import as_option
 from raftlog.clients.client.errors import ClientError, InvalidArgument
 from raftlog.clients.records.librdkafka_producer.expiry import ExpiryCheck

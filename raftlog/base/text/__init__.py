@@ -6,7 +6,7 @@ mostly independent of each other. For files, start in decoding.py.
 Files:
 decoding.py        decodes bytes to text: whole files (`read_text`) and streams (`lines_of`)
 compression.py     the same for streams that may be compressed (`lines_in`)
-grouped.py         iterators that also give their items in groups, such as blocks of lines
+item_groups.py     iterators that also give their items in groups, such as blocks of lines
 file_kinds.py      recognises files that are not text, such as archives and spreadsheets
 tables.py          reads the rows of a CSV file
 table_layout.py    detects the separator and the header line of a CSV file

@@ -10,7 +10,7 @@ from raftlog.base.system.files import can_seek
 
 from .decoding import FIX, NotText, lines_of, lines_of_blocks
 from .file_kinds import ARROW, AVRO, BZIP2, GZIP, LZ4, PARQUET, XZ, ZIP, ZSTD, kind_of
-from .grouped import groups_of
+from .item_groups import groups_of
 
 READABLE: Final = "gzip, zstd, xz, bzip2, lz4 and zip"
 KINDS: Final = (GZIP, ZSTD, XZ, BZIP2, LZ4, ZIP)

@@ -17,7 +17,7 @@ from os import PathLike
 from typing import BinaryIO, Final
 
 from .file_kinds import kind_of
-from .grouped import grouped
+from .item_groups import flattened
 
 FIX: Final = "save the file as UTF-8"
 CHUNK_BYTES: Final = 64 * 1024
@@ -123,7 +123,7 @@ def lines_of(
 
 def lines_of_blocks(blocks: Iterable[bytes]) -> Iterator[bytes]:
     """Return the lines of blocks of whole lines. `groups_of` returns the blocks again."""
-    return grouped(blocks, BytesIO)
+    return flattened(blocks, BytesIO)
 
 
 def blocks_of(source: BinaryIO, chunk_bytes: int = CHUNK_BYTES) -> Iterator[bytes]:

@@ -8,7 +8,7 @@ from importlib import import_module
 from itertools import batched
 from typing import Any, Final
 
-from raftlog.base.text.grouped import groups_of
+from raftlog.base.text.item_groups import groups_of
 from raftlog.clients.client.errors import InvalidArgument, Refused
 from raftlog.clients.records.librdkafka_producer.topics import Topic
 from raftlog.clients.records.record import JobRecord, Record, is_structured

@@ -15,7 +15,7 @@ from raftlog.base.text import exact_json
 from raftlog.base.text.decimal_marks import SEMICOLON, DecimalMarks
 from raftlog.base.text.decoding import NotText, reason_of
 from raftlog.base.text.exact_json import are_plain_json, is_plain_json
-from raftlog.base.text.grouped import fused, groups_of
+from raftlog.base.text.item_groups import fused, groups_of
 from raftlog.base.text.json_documents import (
     ARRAY_OF_OBJECTS,
     TextFollows,

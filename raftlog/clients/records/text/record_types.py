@@ -8,7 +8,7 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple, cast, final
 
 from raftlog.base.text.decimal_marks import DecimalMarks
-from raftlog.base.text.grouped import grouped, groups_of
+from raftlog.base.text.item_groups import flattened, groups_of
 
 type Headers = list[tuple[str, bytes | None]]
 
@@ -83,7 +83,7 @@ type Part = Record | Chunk
 
 def records_in(parts: Iterable[Part]) -> Iterator[Record]:
     """Return the records of the parts, so that `parts_of` finds the chunks again."""
-    return grouped(parts, lambda part: part.records() if isinstance(part, Chunk) else (part,))
+    return flattened(parts, lambda part: part.records() if isinstance(part, Chunk) else (part,))
 
 
 def parts_of(records: Iterable[Record]) -> Iterator[Part]:

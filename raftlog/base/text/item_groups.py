@@ -1,10 +1,8 @@
 """Iterators whose items arrive in groups, such as the lines of a block.
 
-`grouped` returns an ordinary iterator of single items. A caller that can process a whole group at
+`flattened` returns an ordinary iterator of single items. A caller that can process a whole group at
 once passes that iterator to `groups_of`, and so avoids running Python code for each item. Both
 share one position in the input, so no item is returned twice.
-
-This is unrelated to base/grouping.py, which groups values by a key.
 """
 
 from __future__ import annotations
@@ -14,12 +12,12 @@ from itertools import chain
 from typing import Any, cast
 
 
-class _Grouped(chain[Any]):
+class _Flattened(chain[Any]):
     groups: Iterator[Any]
     begun: list[Iterator[Any]]  # One element: an iterator over the rest of the current group.
 
 
-def grouped[G, T](groups: Iterable[G], items_of: Callable[[G], Iterable[T]]) -> Iterator[T]:
+def flattened[G, T](groups: Iterable[G], items_of: Callable[[G], Iterable[T]]) -> Iterator[T]:
     """Return an iterator over the items of all groups. `items_of` returns the items of one group.
 
     `items_of` must also accept a single item, because `groups` may come from `groups_of`.
@@ -31,7 +29,7 @@ def grouped[G, T](groups: Iterable[G], items_of: Callable[[G], Iterable[T]]) -> 
         begun[0] = iter(items_of(group))
         return begun[0]
 
-    items = cast(_Grouped, _Grouped.from_iterable(map(begin, rest)))
+    items = cast(_Flattened, _Flattened.from_iterable(map(begin, rest)))
     items.groups = rest
     items.begun = begun
     return items
@@ -40,10 +38,10 @@ def grouped[G, T](groups: Iterable[G], items_of: Callable[[G], Iterable[T]]) -> 
 def groups_of(items: Iterable[Any]) -> Iterator[Any]:
     """Return the rest of `items` as a mixture of single items and whole groups.
 
-    If `items` comes from `grouped`, the rest of a partly read group comes first, item by item, and
+    If `items` comes from `flattened`, the rest of a partly read group comes first, item by item, and
     the unread groups follow whole. Any other iterable gives only single items.
     """
-    return chain(items.begun[0], items.groups) if isinstance(items, _Grouped) else iter(items)
+    return chain(items.begun[0], items.groups) if isinstance(items, _Flattened) else iter(items)
 
 
 def fused[T](items: Iterable[T]) -> Iterator[T]:
@@ -52,4 +50,4 @@ def fused[T](items: Iterable[T]) -> Iterator[T]:
     A terminal would wait for more input if it were read again after Ctrl-D. `groups_of` still
     finds the groups in the result.
     """
-    return items if isinstance(items, _Grouped) else chain(items)
+    return items if isinstance(items, _Flattened) else chain(items)
