@@ -123,10 +123,13 @@ class Runner:
     def _run(self, command: list[str]) -> Sample:
         """Time a command, whose output goes into a file. Raises RunFailed."""
         report = self._cluster.directory / "report"
+        variables = os.environ | {"KAFKA_BOOTSTRAP_SERVERS": self._cluster.bootstrap_servers}
+        # Containers often set this. A script would then make a system call for each line.
+        variables.pop("PYTHONUNBUFFERED", None)
         with self._output.open("wb") as output:
             done = subprocess.run(
                 [*PROGRAM, "timed", report, *command],
-                env=os.environ | {"KAFKA_BOOTSTRAP_SERVERS": self._cluster.bootstrap_servers},
+                env=variables,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.PIPE,
