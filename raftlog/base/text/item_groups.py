@@ -38,8 +38,8 @@ def flattened[G, T](groups: Iterable[G], items_of: Callable[[G], Iterable[T]]) -
 def groups_of(items: Iterable[Any]) -> Iterator[Any]:
     """Return the rest of `items` as a mixture of single items and whole groups.
 
-    If `items` comes from `flattened`, the rest of a partly read group comes first, item by item, and
-    the unread groups follow whole. Any other iterable gives only single items.
+    If `items` comes from `flattened`, the rest of a partly read group comes first, item by item,
+    and the unread groups follow whole. Any other iterable gives only single items.
     """
     return chain(items.begun[0], items.groups) if isinstance(items, _Flattened) else iter(items)
 
