@@ -27,6 +27,7 @@ from raftlog.clients.records.text.record_types import (
     NOW,
     Chunk,
     Record,
+    are_small,
     records_in,
 )
 
@@ -337,12 +338,13 @@ def _records_of(step: _Step) -> Iterator[Record]:
 
 
 def _chunks_of(step: _Step) -> list[Chunk]:
-    """Return no chunks unless the rows differ only in their keys and values."""
+    """Return no chunks unless the rows are small, and differ only in their keys and values."""
     shared = dict(step.columns)
     keys, values, _ = shared.pop("key"), shared.pop("value"), shared.pop("line")
     if (
         step.problem is not None
         or not all(values)
+        or not are_small(values)
         or keys.count(None) not in (0, len(keys))
         or any(column.count(column[0]) < len(column) for column in shared.values())
     ):

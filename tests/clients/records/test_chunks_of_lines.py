@@ -3,6 +3,7 @@
 import io
 import os
 import tracemalloc
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,7 @@ from raftlog.base.text import tables
 from raftlog.base.text.decoding import lines_of
 from raftlog.clients.client.errors import ClientError
 from raftlog.clients.records.librdkafka_producer.file_check import read_through
+from raftlog.clients.records.shared_producer.outgoing import Conversion
 from raftlog.clients.records.text.input_formats import (
     records_of_csv,
     records_of_json,
@@ -121,6 +123,12 @@ def test_a_chunk_has_few_large_rows():
     data = b"id,name\n" + b"1,%b\n" % (b"x" * tables.GROUP_BYTES_MAX) * 80
     chunks = parts_of(rows_of(data, key_column=None, is_checked=True))
     assert {len(chunk.values) for chunk in chunks} == {1}
+
+
+@pytest.mark.parametrize(("size_bytes", "part_count"), [(100, 2), (2_000_000, 300)])
+def test_large_values_of_a_list_reach_the_sender_singly(size_bytes, part_count):
+    records = Conversion(Mock(), Mock()).all_outgoing([b"x" * size_bytes] * 300)
+    assert sum(1 for _ in parts_of(records)) == part_count
 
 
 def test_the_rest_of_a_begun_chunk_is_not_lost():

@@ -27,6 +27,7 @@ COUNT = CHUNK_RECORDS + 1
         ("_partition", 1, 2, False),
         ("_timestamp", 1_700_000_000_000, 1_700_000_000_001, False),
         ("_tombstone", False, True, False),
+        pytest.param("text", "x" * 5000, "x", False, id="large"),
     ],
 )
 def test_only_rows_that_are_alike_share_a_chunk(

@@ -40,7 +40,7 @@ class Conversion:
 
     def _parts_of_list(self, items: Iterable[Any]) -> Iterator[record_types.Part]:
         for group in batched(items, record_types.CHUNK_RECORDS, strict=False):
-            if set(map(type, group)) == {bytes}:
+            if set(map(type, group)) == {bytes} and record_types.are_small(group):
                 first = self.outgoing(group[0])
                 self._number += len(group) - 1
                 yield record_types.Chunk(first, [None] * len(group), group)

@@ -15,6 +15,7 @@ type Headers = list[tuple[str, bytes | None]]
 ANY_PARTITION: Final = -1
 NOW: Final = 0  # With this timestamp, librdkafka uses the time of sending.
 CHUNK_RECORDS: Final = 256  # A sender looks for failures only between chunks.
+CHUNK_VALUE_BYTES_MAX: Final = 4096  # On average, so that a chunk has about 1 MiB at most.
 
 
 class Row(NamedTuple):
@@ -79,6 +80,11 @@ class Chunk(NamedTuple):
 
 
 type Part = Record | Chunk
+
+
+def are_small(values: Sequence[bytes]) -> bool:
+    """True if the values may go in chunks. Large ones go singly, so a failure stops them soon."""
+    return sum(map(len, values)) <= CHUNK_VALUE_BYTES_MAX * len(values)
 
 
 def records_in(parts: Iterable[Part]) -> Iterator[Record]:
