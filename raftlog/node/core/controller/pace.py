@@ -36,7 +36,7 @@ from raftlog.node.core.progress import MEMORY_MS, SLOW_MS, WINDOW_MS, DiskFacts,
 SLOWER_FACTOR: Final = 4
 # A broker recovers only at half the limits, so that its fault does not flap (hysteresis).
 RETURN_FACTOR: Final = 2
-# No healthy machine flushes or answers probes slowly because of so little.
+# No healthy machine flushes, reads or answers probes slowly because of so little.
 LIGHT_LOAD_BYTES_PER_S: Final = 4_000_000
 # Writes can be slow with much less, if they fill a narrow link.
 TINY_LOAD_BYTES_PER_S: Final = 250_000
@@ -191,7 +191,11 @@ class _Evidence:
             for broker in brokers
             if broker.reports_faults
         )
-        self._all_writes = self._pairs((each, own.waits) for each, own in self._reports.items())
+        waits = self._pairs((each, own.waits) for each, own in self._reports.items())
+        self._all_writes = [pair for pair in waits if not pair.wait.route.is_read]
+        self._slow_readers = {
+            pair.source for pair in waits if pair.wait.route.is_read and pair.wait.is_slow
+        }
         self._all_probes = self._pairs((each, own.probes) for each, own in self._reports.items())
 
         # Writes wait neither for a faulty broker, nor for a follower that catches up.
@@ -309,7 +313,11 @@ class _Evidence:
 
     def _may_only_be_busy(self, suspect: frozenset[NodeId]) -> bool:
         """True if a slow pair carries so much that it may be slow on any machine."""
-        has_symptom = self._answers_slowly(suspect) or any(map(self._slow_disks, suspect))
+        has_symptom = (
+            self._answers_slowly(suspect)
+            or any(map(self._slow_disks, suspect))
+            or not suspect.isdisjoint(self._slow_readers)
+        )
         harmless_load = LIGHT_LOAD_BYTES_PER_S if has_symptom else TINY_LOAD_BYTES_PER_S
         return self.slow_load > harmless_load and not self.has_comparable_load(suspect)
 

@@ -35,6 +35,7 @@ class Disk:
         self.delays_writes = True
         self.is_full = False
         self.read_ms = 0  # For each write that a leader sends to its followers.
+        self.send_ms = 0  # Likewise, but nothing shows the cause: the writes fill a link or a core.
         self._waited_ms = 0
 
     def tick(self):
@@ -144,7 +145,10 @@ class Cluster:
                 flushes = disk.delays_writes and (node_id == leader or not self._features)
                 wait_ms = disk.flush_ms if flushes else 0
                 if node_id != leader:
-                    wait_ms += own.read_ms + self.delay_ms[leader] + self.delay_ms[node_id]
+                    wait_ms += own.read_ms + own.send_ms
+                    wait_ms += self.delay_ms[leader] + self.delay_ms[node_id]
+                    read = Route(leader, own.id, own.id, is_read=True)
+                    self._waits[leader].note(read, wait_ms=own.read_ms, now_ms=self.now_ms)
                 # A slow disk ends its waits only with each flush, and a hung one never.
                 if self.now_ms % max(wait_ms, 1) < TICK_MS and (wait_ms or node_id != leader):
                     route = Route(node_id, own.id, disk.id, node_id in partition.isr)
@@ -361,8 +365,15 @@ def test_slow_reads_in_one_directory_cost_only_its_own_partitions():
 def test_the_leader_of_the_only_busy_partition_is_not_slow(load_bytes):
     cluster = Cluster([(1, 2, 3)])
     cluster.load_bytes = load_bytes
-    cluster.set(1, read_ms=300)
+    cluster.set(1, send_ms=300)
     assert cluster.run(20) == "1:123"
+
+
+def test_the_leader_of_the_only_busy_partition_is_slow_if_its_reads_are():
+    cluster = Cluster([(1, 2, 3)])
+    cluster.load_bytes = 500_000
+    cluster.set(1, read_ms=300)
+    assert cluster.run(7) == "2:23"
 
 
 def test_the_leader_of_the_only_busy_partition_is_slow_if_its_probes_are():
@@ -418,6 +429,14 @@ class BusyCluster(Cluster):
 def test_a_move_that_has_not_helped_is_not_repeated(assignments, load_bytes):
     cluster = BusyCluster(assignments, load_bytes=load_bytes)
     cluster.narrow = {1, 2, 3}
+    cluster.run(400)
+    assert cluster.leaders == [1, 2, 1]
+    assert not cluster.faults
+
+
+def test_equally_slow_reads_cost_only_one_move():
+    cluster = BusyCluster()
+    cluster.set(1, 2, 3, read_ms=300)
     cluster.run(400)
     assert cluster.leaders == [1, 2, 1]
     assert not cluster.faults
