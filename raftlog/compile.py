@@ -167,12 +167,13 @@ def _build_copy(package: Path, work: Path, is_small: bool) -> Path:
         "compiling failed",
         _SETUP,
         "small" if is_small else "full",
-        *(f"{name.replace('.', '/')}.py" for name in modules),
+        *map(_path_of, modules),
     )
     # The import check finds the build by a hash of the source, so it needs the original file.
     init_file.write_bytes(init_content)
 
     (work / "built").rename(built)
+    shutil.copyfile(work / _path_of(compiled.STANDALONE_MODULE), built / compiled.STANDALONE_SOURCE)
     (built / compiled.CHECKSUMS).write_bytes(compiled.checksums(built))
     _run(
         work,
@@ -181,6 +182,10 @@ def _build_copy(package: Path, work: Path, is_small: bool) -> Path:
         *(modules if is_small else _NODE_MODULES),
     )
     return built
+
+
+def _path_of(module: str) -> str:
+    return f"{module.replace('.', '/')}.py"
 
 
 def _run(work: Path, problem: str, program: str, *arguments: str) -> None:
@@ -249,7 +254,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m raftlog.compile", description=description)
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument(
-        "--small", action="store_true", help="compile only the validation of records, in seconds"
+        "--small", action="store_true", help="compile only the reading of records, in seconds"
     )
     choice.add_argument("--remove", action="store_true", help="remove the compiled modules instead")
     choice.add_argument("--background", action="store_true", help=argparse.SUPPRESS)

@@ -1,12 +1,15 @@
 """Lets a node use compiled versions of the modules on the request path.
 
-The compiled modules are optional. The *small build* has only those that validate records, and takes
+The compiled modules are optional. The *small build* has only those that read records, and takes
 seconds, so an installation from source makes it: see build_hooks.py. The *full build* has all.
 compile.py makes both, and a wheel for a platform ships one of them.
 
 A node never runs binaries that were built from other source. The binaries are not on Python's
 import path, and the name of their directory is a hash of the source and the Python version. Only
-a node's process looks there, by calling `use`. Tools and the test kit always run the source.
+a node's process imports them, by calling `use`. The test kit's nodes always run the source.
+
+Hashing the source would slow the start of a command. So readers take only one module from a build,
+which depends on no other, and compare only its source: see `standalone`.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
@@ -51,7 +55,9 @@ DEFAULT_HOME: Final = Path("__pycache__", "compiled.d")
 SOURCE: Final = "source"
 PARTLY_COMPILED: Final = "partly compiled"
 FULLY_COMPILED: Final = "compiled"
-SMALL_MODULES: Final = ("raftlog.base.protocol.record_scan", "raftlog.base.protocol.varints")
+STANDALONE_MODULE: Final = "raftlog.base.protocol.record_fields"
+STANDALONE_SOURCE: Final = "standalone"  # A file in each build, with the source of that module.
+SMALL_MODULES: Final = ("raftlog.base.protocol.record_scan", STANDALONE_MODULE)
 # The modules of the full build. A class in one of them needs
 # `@mypyc_attr(allow_interpreted_subclasses=True)` if a module outside this list subclasses it.
 MODULES: Final = (
@@ -81,10 +87,10 @@ MODULES: Final = (
     "raftlog.base.protocol.fetch",
     "raftlog.base.protocol.frames",
     "raftlog.base.protocol.produce",
+    STANDALONE_MODULE,
     "raftlog.base.protocol.record_keys",
     "raftlog.base.protocol.record_scan",
     "raftlog.base.protocol.replica_fetch",
-    "raftlog.base.protocol.varints",
     "raftlog.node.server.apis.fetch_in_sync",
     "raftlog.node.server.apis.produce_fast_path",
     "raftlog.node.server.apis.produce_returning_clients",
@@ -111,6 +117,12 @@ class _Finder:
 
     def find_spec(self, name: str, *_: object, **__: object) -> ModuleSpec | None:
         return spec_from_file_location(name, self.paths[name]) if name in self.paths else None
+
+    def load(self, name: str) -> ModuleType:
+        """Load a binary without importing it. mypyc runs a module's code already in this step."""
+        spec = self.find_spec(name)
+        assert spec is not None
+        return module_from_spec(spec)
 
 
 def is_turned_off() -> bool:
@@ -203,15 +215,16 @@ def _can_load(build: Path) -> bool:
 
     It may have been built for a newer C library, or its file system may be mounted with `noexec`.
     """
-    finder = _Finder(build)
     try:
-        for name in finder.paths.keys() - set(modules_of(build)):
-            spec = finder.find_spec(name)
-            assert spec is not None
-            module_from_spec(spec)
+        _shared_libraries(build)
     except Exception:
         return False
     return True
+
+
+def _shared_libraries(build: Path) -> dict[str, ModuleType]:
+    finder = _Finder(build)
+    return {name: finder.load(name) for name in finder.paths.keys() - set(modules_of(build))}
 
 
 def is_expected() -> bool:
@@ -247,6 +260,36 @@ def use() -> bool:
             share_until_exit(build / CHECKSUMS)
         sys.meta_path.insert(0, _Finder(build))
     return is_used()
+
+
+def standalone(module: ModuleType) -> ModuleType:
+    """Return STANDALONE_MODULE from an intact build of its present source, or else `module`."""
+    if is_turned_off() or is_used():
+        return module
+    shipped = () if os.environ.get(VARIABLE) else (PACKAGE / SHIPPED,)
+    for directory in (home(), *shipped):
+        with suppress(OSError):
+            for build in builds(directory):
+                if _has_source_of(build, module) and is_whole(build):
+                    return _load_beside(module, build)
+    return module
+
+
+def _has_source_of(build: Path, module: ModuleType) -> bool:
+    try:
+        return (build / STANDALONE_SOURCE).read_bytes() == Path(str(module.__file__)).read_bytes()
+    except OSError:
+        return False
+
+
+def _load_beside(module: ModuleType, build: Path) -> ModuleType:
+    """Return the compiled version of an imported module. All imports still get the source."""
+    # The binary of a module imports the shared library, and registers itself.
+    sys.modules.update(_shared_libraries(build))
+    try:
+        return _Finder(build).load(module.__name__)
+    finally:
+        sys.modules[module.__name__] = module
 
 
 def find_build() -> Path | None:

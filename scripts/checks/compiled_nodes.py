@@ -1,4 +1,7 @@
-"""Check that three nodes of the installed raftlog use compiled modules, and replicate records."""
+"""Check that three nodes of the installed raftlog use compiled modules, and replicate records.
+
+Readers must use them, too.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +11,8 @@ from typing import Final
 from clusters.local_cluster import running_cluster, wait_until
 
 from raftlog import Admin
+from raftlog.base import compiled
+from raftlog.base.protocol import record_fields
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.clients.client.wire import check
@@ -17,6 +22,8 @@ WRITES: Final = 100
 
 
 def main() -> None:
+    if compiled.standalone(record_fields) is record_fields:
+        sys.exit("readers run the source")
     with running_cluster(3) as cluster:
         for node in cluster.nodes.values():
             if "using the compiled modules" not in node.log.read_text(encoding="utf-8"):

@@ -23,6 +23,7 @@ import pytest
 
 from raftlog import compile as compiling
 from raftlog.base import compiled
+from raftlog.base.protocol import record_fields
 from raftlog.base.system import memory, processes
 from raftlog.ops.local.up.background_build import BackgroundBuild
 from tests.waiting import eventually
@@ -245,6 +246,31 @@ runpy.run_module(sys.argv.pop(1), run_name="__main__")
         ).returncode
         == 42
     )
+
+
+def test_readers_take_only_an_intact_build_of_their_modules_source(
+    home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(compiled, "_load_beside", lambda _module, build: build)
+    assert compiled.standalone(record_fields) is record_fields
+    source = pathlib.Path(record_fields.__file__).read_bytes()
+    builds = [home / f"raftlog-{number:020}" for number in range(4)]
+    for build in builds:
+        pretend_build(build)
+    (builds[1] / compiled.STANDALONE_SOURCE).write_bytes(source + b"#")
+    (builds[2] / compiled.STANDALONE_SOURCE).write_bytes(source)
+    (builds[2] / f"shared{EXTENSION_SUFFIXES[0]}").write_text("sh")
+    assert compiled.standalone(record_fields) is record_fields
+    (builds[3] / compiled.STANDALONE_SOURCE).write_bytes(source)
+    assert compiled.standalone(record_fields) == builds[3]
+
+
+def test_the_module_of_the_readers_imports_nothing_from_raftlog() -> None:
+    """Otherwise its binary could rely on source that has changed, or on one that is not loaded."""
+    assert record_fields.__name__ == compiled.STANDALONE_MODULE
+    tree = ast.parse(pathlib.Path(record_fields.__file__).read_bytes())
+    imports = [each for each in ast.walk(tree) if isinstance(each, ast.Import | ast.ImportFrom)]
+    assert [each.module for each in imports] == ["__future__", "typing"]
 
 
 def test_a_failed_build_gives_one_line_and_leaves_nothing(

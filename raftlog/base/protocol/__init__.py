@@ -25,7 +25,7 @@ Record batches
     partial_batches.py    compacts batches without decoding whole records
     record_keys.py        the loops of compaction: reads keys, and copies records
     record_scan.py        validates the records of a produced batch
-    varints.py            reads the signed varints of records
+    record_fields.py      reads varints, and the fields of many records at a time
     produced_content.py   decompresses a produced batch by Kafka's rules
     control_records.py    transaction markers, and the control records of the metadata log
     compression.py        gzip, snappy, lz4 and zstd

@@ -22,7 +22,7 @@ from raftlog.base.errors import (
 )
 from raftlog.base.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, ProducerEpoch, ProducerId
 from raftlog.base.protocol.compression import Compression, compress, decompress, decompress_bounded
-from raftlog.base.protocol.varints import read_varint
+from raftlog.base.protocol.record_fields import read_varint
 
 __all__ = ["Compression"]
 

@@ -28,8 +28,8 @@ from raftlog.base.protocol.batches import (
 )
 from raftlog.base.protocol.codec_calls import Steps, compressing
 from raftlog.base.protocol.compression import Compression, decompress_bounded
+from raftlog.base.protocol.record_fields import read_varint
 from raftlog.base.protocol.record_keys import REMOVED, STEP_RECORDS, RecordCopier
-from raftlog.base.protocol.varints import read_varint
 
 COPY_BYTES: Final = 1 << 20  # A copy holds the GIL, so large data is copied in parts.
 

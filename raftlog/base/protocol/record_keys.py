@@ -10,8 +10,8 @@ from typing import Final
 
 from raftlog.base.errors import CorruptMessage
 from raftlog.base.protocol.batches import BatchHeader, varint
-from raftlog.base.protocol.record_scan import BEYOND, FIELD_BYTES, SMALL_NUMBERS, UNBOUNDED_MS
-from raftlog.base.protocol.varints import read_varint
+from raftlog.base.protocol.record_fields import SMALL_NUMBERS, read_varint
+from raftlog.base.protocol.record_scan import BEYOND, FIELD_BYTES, UNBOUNDED_MS
 
 STEP_RECORDS: Final = 1000  # About a millisecond, if not compiled.
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.base.errors import MalformedBatch
 from raftlog.base.ids import NO_TIMESTAMP
 from raftlog.base.protocol.batches import BatchHeader
-from raftlog.base.protocol.varints import read_varint
+from raftlog.base.protocol.record_fields import SMALL_NUMBERS, read_varint
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -30,8 +30,6 @@ INT32_VARINT_BYTES_MAX: Final = 5
 # the loops read a byte, or compare the position, before they have added three of these.
 BEYOND: Final = 2**48
 # These tables are indexed by the first byte of a varint. A lookup is faster than bit operations.
-# The value of a varint that has only this byte.
-SMALL_NUMBERS: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))
 # The size of a field with its length, if that has one byte. If it has two, add 64 times the second.
 FIELD_BYTES: Final = tuple(
     BEYOND if byte & 1 else 1 + (byte >> 7) + (byte & 0x7F) // 2 for byte in range(0x100)

@@ -100,7 +100,7 @@ COMMAND: Final = Behavior(
     fixes_ends=False,
     repeats_released=True,
     awaits_shared_topics=True,
-    group_batch_max=MESSAGES_PER_POLL_MAX,
+    group_batch_max=300,  # The program that reads the output may be slow.
     member_client_id=COMMAND_CLIENT_ID,
 )
 

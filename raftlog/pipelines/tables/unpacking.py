@@ -12,10 +12,9 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from raftlog.base.errors import RaftlogError
 from raftlog.base.protocol.batches import LOG_APPEND_TIME
-from raftlog.base.protocol.varints import read_varint
-from raftlog.clients.records.batch_fetcher.unpacking import Packed, headers_at
+from raftlog.base.protocol.record_fields import BadRecord, read_headers, read_varint
+from raftlog.clients.records.batch_fetcher.unpacking import Packed
 from raftlog.clients.records.text.record_types import Consumed
 
 from .columns import HEADERS_TYPE
@@ -55,7 +54,7 @@ def unpack(parts: Sequence[Packed | Consumed]) -> pa.RecordBatch:
     if parts and len(batches) == len(parts):
         try:
             found = _all_at_once(batches)
-        except IndexError, RaftlogError:
+        except IndexError, BadRecord:
             found = None
         if found is not None:
             return found
@@ -164,7 +163,7 @@ def _joined(batches: Sequence[Packed]) -> Cursor | None:
 
 
 def _long_step(content: bytes, at: int) -> int:
-    """Return the size of a record with its length. Raises IndexError, RaftlogError."""
+    """Return the size of a record with its length. Raises IndexError."""
     size, start = read_varint(content, at)
     if size < 0:
         raise IndexError
@@ -179,7 +178,7 @@ def _nullable_bytes(cursor: Cursor) -> pa.BinaryArray:
 def _headers(cursor: Cursor) -> pa.ListArray:
     """Read the headers, which end each record. Equal ones are parsed only once.
 
-    Raises IndexError, RaftlogError.
+    Raises IndexError, BadRecord.
     """
     if (cursor.ends - cursor.at == 1).all() and not cursor.data[cursor.at].any():
         cursor.at += 1  # No record has headers. This case saves an eighth of the time of `unpack`.
@@ -188,7 +187,7 @@ def _headers(cursor: Cursor) -> pa.ListArray:
     rests = cursor.take(cursor.ends - cursor.at).dictionary_encode()
     found = []
     for rest in rests.dictionary.to_pylist():
-        headers, end = headers_at(rest, 0)
+        headers, end = read_headers(rest, 0)
         if end != len(rest):
             raise IndexError
         found.append(headers)

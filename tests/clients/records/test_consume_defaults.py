@@ -169,7 +169,7 @@ def test_times_select_by_timestamp(cluster: Cluster, admin: Admin, name: str) ->
 def test_only_batches_without_a_wanted_time_are_skipped(times: list[int], size: int) -> None:
     records = [batches.Record(at, time_ms, None, bytes(size)) for at, time_ms in enumerate(times)]
     fetched = Batches(TopicPartition("t", 0), bytes(batches.encode_batch(records)), 0)
-    found = [record.timestamp_ms for record in fetched.within(range(10, 20), None)]
+    found = [record.timestamp_ms for run in fetched.runs(None, range(10, 20)) for record in run]
     assert found == [each for each in times if 10 <= each < 20]
     assert fetched.offset == len(times)
 

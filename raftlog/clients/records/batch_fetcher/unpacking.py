@@ -5,12 +5,15 @@ Only one batch is unpacked at a time, because 100 kB of zstd may be gigabytes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain
 from typing import Final, NamedTuple
 
+from raftlog.base import compiled
 from raftlog.base.errors import CorruptMessage, MessageTooLarge, RaftlogError
 from raftlog.base.ids import NO_LEADER_EPOCH, TopicPartition
+from raftlog.base.protocol import record_fields
 from raftlog.base.protocol.batches import (
     COMPRESSION_MASK,
     CONTROL,
@@ -24,22 +27,19 @@ from raftlog.base.protocol.batches import (
     verify,
 )
 from raftlog.base.protocol.compression import decompress_bounded
-from raftlog.base.protocol.varints import read_varint
+from raftlog.base.protocol.record_fields import read_varint
 from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.client.errors import ClientError
-from raftlog.clients.records.text.record_types import Consumed, Headers
+from raftlog.clients.records.text.record_types import Consumed
 
 from .batch_order import Order, check_order
 from .old_formats import as_batch, merged_size_at, message_size_at, old_records
 
 # The limit for a compressed batch when it is unpacked. librdkafka has the same limit for zstd.
 BATCH_BYTES_MAX: Final = 100_000_000
-# The limit for one record, as in librdkafka. An empty header has 2 bytes in a batch, and 80 in
-# memory.
-HEADERS_MAX: Final = 100_000
 EXPECTED_RATIO_MAX: Final = 32  # One batch of zeros must not give the next one a huge buffer.
-# The values of the varints of one byte.
-SMALL: Final = tuple((byte >> 1) ^ -(byte & 1) for byte in range(0x80))
+
+_read_run: Final = compiled.standalone(record_fields).read_run
 
 
 class DamagedBatch(ClientError):
@@ -104,7 +104,7 @@ class Packed(NamedTuple):
     def records(self) -> list[Consumed]:
         """Return the wanted records. Raises ClientError."""
         try:
-            return list(_records(self))
+            return list(chain.from_iterable(_runs(self)))
         except RaftlogError as error:
             raise unreadable(self.key, self.start, error, self.broker) from None
 
@@ -182,26 +182,20 @@ class Batches:
 
     def checked(self, end: int | None = None) -> Iterator[Consumed]:
         """Like `until`, with the size limit of `consume`. Raises ClientError."""
-        with self._as_client_errors():
-            yield from self.until(end, size_bytes_max=BATCH_BYTES_MAX)
+        return chain.from_iterable(self.runs(end))
 
-    def within(self, times_ms: range, end: int | None) -> Iterator[Consumed]:
-        """Like `checked`, but yield only the records with these timestamps."""
-        since_ms = times_ms.start
-        until_ms = times_ms.stop
+    def runs(self, end: int | None, times_ms: range | None = None) -> Iterator[list[Consumed]]:
+        """Like `checked`, but yield lists of records, each from one batch. A list may be empty.
+
+        With `times_ms`, only the records with these timestamps are yielded.
+        """
+        since_ms = 0 if times_ms is None else times_ms.start
         with self._as_client_errors():
             for each in self._opened(end, BATCH_BYTES_MAX, since_ms=since_ms):
-                records: Iterable[Consumed]
-                if not isinstance(each, Packed):
-                    records = (each,)
-                elif _may_have_earlier(each, until_ms):
-                    records = _records(each)
-                else:
-                    continue
-                for record in records:
-                    time_ms = record.timestamp_ms
-                    if time_ms is not None and since_ms <= time_ms < until_ms:
-                        yield record
+                if times_ms is None:
+                    yield from _runs(each)
+                elif not isinstance(each, Packed) or _may_have_earlier(each, times_ms.stop):
+                    yield from (_within(run, times_ms) for run in _runs(each))
 
     def packed(self, end: int) -> Iterator[Packed | Consumed]:
         """Like `checked`, but yield whole batches.
@@ -271,7 +265,7 @@ class Batches:
         `size_bytes_max` when it is unpacked.
         """
         for each in self._opened(end, size_bytes_max):
-            yield from _records(each) if isinstance(each, Packed) else (each,)
+            yield from chain.from_iterable(_runs(each))
 
     def _opened(
         self, end: int | None, size_bytes_max: int, *, since_ms: int = 0
@@ -377,110 +371,30 @@ def _may_have_earlier(packed: Packed, time_ms: int) -> bool:
                 return True
             at += size
     except IndexError, CorruptMessage:
-        return True  # `_records` reports the damage.
+        return True  # `_runs` reports the damage.
     return at != len(content)
 
 
-def _records(packed: Packed) -> Iterator[Consumed]:
-    """Yield the wanted records of a batch. Raises CorruptMessage.
+def _within(run: list[Consumed], times_ms: range) -> list[Consumed]:
+    return [each for each in run if each.timestamp_ms is not None and each.timestamp_ms in times_ms]
 
-    This is one long function, because it runs for each record. It decodes varints of one or two
-    bytes inline: `iterate_records` takes twice as long.
-    """
-    content, header, (topic, number), start, end, _ = packed
-    base_offset = header.base_offset
-    base_ms = header.base_timestamp_ms
+
+def _runs(opened: Packed | Consumed) -> Iterator[list[Consumed]]:
+    """Yield the wanted records of a batch. Raises CorruptMessage after the intact ones."""
+    if not isinstance(opened, Packed):
+        yield [opened]
+        return
+    content, header, key, start, end, _ = opened
     fixed_ms = header.max_timestamp_ms if header.attributes & LOG_APPEND_TIME else None
-    new = tuple.__new__
-    small = SMALL
+    left = header.record_count
     at = 0
-    try:
-        for _ in range(header.record_count):
-            # The length of the record.
-            if (byte := content[at]) < 0x80:
-                size = small[byte]
-                at = at + 1
-            elif not byte & 1 and (second := content[at + 1]) < 0x80:
-                size = (byte - 0x80 >> 1) + (second << 6)
-                at = at + 2
-            else:
-                size, at = read_varint(content, at)
-            record_end = at + size
-
-            # The timestamp delta. It follows one byte of attributes, which are unused.
-            if (byte := content[at + 1]) < 0x80:
-                delta_ms = small[byte]
-                at = at + 2
-            else:
-                delta_ms, at = read_varint(content, at + 1)
-
-            # The offset delta.
-            if (byte := content[at]) < 0x80:
-                offset = base_offset + small[byte]
-                at = at + 1
-            elif not byte & 1 and (second := content[at + 1]) < 0x80:
-                offset = base_offset + (byte - 0x80 >> 1) + (second << 6)
-                at = at + 2
-            else:
-                offset, at = read_varint(content, at)
-                offset += base_offset
-
-            # The key.
-            if (byte := content[at]) < 0x80:
-                size = small[byte]
-                at = at + 1
-            else:
-                size, at = read_varint(content, at)
-            key = None if size < 0 else content[at : (at := at + size)]
-
-            # The value.
-            if (byte := content[at]) < 0x80:
-                size = small[byte]
-                at = at + 1
-            elif not byte & 1 and (second := content[at + 1]) < 0x80:
-                size = (byte - 0x80 >> 1) + (second << 6)
-                at = at + 2
-            else:
-                size, at = read_varint(content, at)
-            value = None if size < 0 else content[at : (at := at + size)]
-
-            headers, at = headers_at(content, at) if content[at] else ([], at + 1)
-            if at != record_end:
-                raise IndexError
-
-            if start <= offset < end:
-                time_ms = base_ms + delta_ms if fixed_ms is None else fixed_ms
-                yield new(
-                    Consumed,
-                    (topic, number, offset, time_ms, key, value, headers, "", "", (), False),
-                )
-            elif not base_offset <= offset < header.end_offset:
-                raise CorruptMessage(
-                    f"one of its records has the offset {offset}, which is outside the batch"
-                )
-        if at != len(content):
-            raise CorruptMessage(
-                f"it has more than the {header.record_count} records that it claims"
-            )
-    except IndexError:
-        raise _MalformedRecords("one of its records is malformed", header) from None
-    except CorruptMessage as error:
-        raise _MalformedRecords(error, header) from None
-
-
-def headers_at(content: bytes, at: int) -> tuple[Headers, int]:
-    """Return the headers of a record, and the position after them. Raises IndexError."""
-    count, at = read_varint(content, at)
-    if count > HEADERS_MAX:
-        raise CorruptMessage(
-            f"one of its records has {count} headers, and the limit is {HEADERS_MAX}"
+    while left > 0:
+        run, at, left, problem = _read_run(
+            content, at, left, header, start, end, fixed_ms, key, Consumed
         )
-    headers: Headers = []
-    for _ in range(count):
-        size, at = read_varint(content, at)
-        name = content[at : (at := at + max(0, size))].decode(errors="replace")
-        size, at = read_varint(content, at)
-        headers.append((name, None if size < 0 else content[at : (at := at + size)]))
-    if at > len(content):
-        raise IndexError
-    return headers, at
+        yield run
+        if problem:
+            raise _MalformedRecords(problem, header)
+    if at != len(content):
+        problem = f"it has more than the {header.record_count} records that it claims"
+        raise _MalformedRecords(problem, header)

@@ -18,6 +18,11 @@ from .field_names import FieldNames
 NOTES_MAX: Final = 20
 
 
+def every_record(_record: Consumed) -> bool:
+    """The filter without conditions. A reader recognises it, and saves the calls."""
+    return True
+
+
 def compile_filter(
     *,
     key: str | bytes | None,
@@ -53,7 +58,7 @@ def compile_filter(
 
 def _all_of(conditions: Sequence[Callable[[Consumed], bool]]) -> Callable[[Consumed], bool]:
     if not conditions:
-        return lambda record: True
+        return every_record
     if len(conditions) == 1:
         return conditions[0]
     return lambda record: all(condition(record) for condition in conditions)

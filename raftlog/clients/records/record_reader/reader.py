@@ -35,6 +35,7 @@ from raftlog.clients.client.wire import WireClient
 from raftlog.clients.records.delivery_problems import may_have_gaps, why_silent, why_unread
 from raftlog.clients.records.text.record_types import Consumed
 
+from .filters import every_record
 from .membership import DISCOVERY_S, Membership
 from .pending_offsets import PendingOffsets
 from .ranges import Bounds, Range
@@ -54,8 +55,8 @@ if TYPE_CHECKING:
 type Place = tuple[str, int]
 type Chunk = list[Consumed]  # It is never empty.
 
-# A record is two objects, and the garbage collector would scan each chunk that has more than 700.
-MESSAGES_PER_POLL_MAX: Final = 300
+# A record is two objects, and the garbage collector would scan each chunk that has more than 2,000.
+MESSAGES_PER_POLL_MAX: Final = 900
 # A chunk ends when this much has been unpacked for it, because its records may be large.
 CHUNK_BYTES_MAX: Final = 1 << 20
 POLL_S: Final = 0.2
@@ -86,7 +87,7 @@ class Selection:
     With `follow`, the reader waits for new records at the end.
     """
 
-    is_wanted: Callable[[Consumed], bool] = lambda record: True
+    is_wanted: Callable[[Consumed], bool] = every_record
     count: int | None = None
     follow: bool = False
     # The records that are read for one chunk. Then a member stores its offset and polls again.
@@ -166,6 +167,21 @@ class Events:
         warnings.warn(problem, RuntimeWarning, stacklevel=2)
 
 
+class _Rest:
+    """The records of some batches that a reader has not taken yet."""
+
+    def __init__(self, runs: Iterator[list[Consumed]]) -> None:
+        self._runs = filter(None, runs)
+        self._run: Iterator[Consumed] = iter(())
+
+    def take(self, count_max: int) -> list[Consumed]:
+        """Return the next records, which are all from one batch, or none at the end."""
+        if records := list(islice(self._run, count_max)):
+            return records
+        self._run = iter(next(self._runs, ()))
+        return list(islice(self._run, count_max))
+
+
 class Reader:
     """Reads topics, alone or as a member of a group. Call `close` at the end."""
 
@@ -226,7 +242,7 @@ class Reader:
                 on_change=self._rebalanced,
             )
         # The batches that are being read, and the rest of their records.
-        self._current: tuple[Batches, Iterator[Consumed]] | None = None
+        self._current: tuple[Batches, _Rest] | None = None
         self._assigned: set[Place] | None = None
         self._ended: set[Place] = set()  # Partitions that have been read to their end.
         self._empty: frozenset[Place] = frozenset()  # See `Range.empty`.
@@ -583,7 +599,7 @@ class Reader:
         if isinstance(fetched, Recreated):
             self._restart_in_new_topic(fetched)
         elif not isinstance(fetched, Lost):
-            self._current = fetched, self._unpacked(fetched)
+            self._current = fetched, _Rest(self._runs(fetched))
             if self._member is not None:
                 self._note_topic_id(key)
                 self._note_position(key, fetched.offset)
@@ -684,12 +700,8 @@ class Reader:
         if not self._may_have_gaps[key.topic]:
             self._events.warn(gap.problem)
 
-    def _unpacked(self, batches: Batches) -> Iterator[Consumed]:
-        end = self._ends.get(batches.key)
-        if self._times_ms is None:
-            yield from batches.checked(end)
-        else:
-            yield from batches.within(self._times_ms, end)
+    def _runs(self, batches: Batches) -> Iterator[list[Consumed]]:
+        yield from batches.runs(self._ends.get(batches.key), self._times_ms)
         self._finish(batches)
 
     def _finish(self, batches: Batches) -> None:
@@ -699,7 +711,7 @@ class Reader:
             self._ended.add(key)
 
     def _take(
-        self, batches: Batches, records: Iterator[Consumed], count: int, selection: Selection
+        self, batches: Batches, rest: _Rest, count: int, selection: Selection
     ) -> Generator[Chunk]:
         """Read at most `count` records, and yield the wanted ones as one chunk.
 
@@ -714,16 +726,19 @@ class Reader:
         first = last = failure = None
         epoch = NO_LEADER_EPOCH
         try:
-            for record in islice(records, count):
-                if decode is not None:
-                    record = decode(record)
-                read += 1
-                if is_wanted(record):
-                    chunk.append(record)
-                last = record
-                epoch = batches.leader_epoch
+            while read < count and (records := rest.take(count - read)):
                 if first is None:
-                    first = record.offset, epoch
+                    first = records[0].offset, batches.leader_epoch
+                if decode is None and is_wanted is every_record:
+                    chunk += records
+                    read += len(records)
+                    last, epoch = records[-1], batches.leader_epoch
+                else:
+                    for record in records if decode is None else map(decode, records):
+                        read += 1
+                        if is_wanted(record):
+                            chunk.append(record)
+                        last, epoch = record, batches.leader_epoch
                 if batches.unpacked_bytes > bytes_max:
                     break
         except Exception as error:
@@ -739,7 +754,7 @@ class Reader:
             # can fail if the reader of a pipe has ended, or if the disk is full.
             self._events.flush()
         if self._member is not None:
-            if first is not None:
+            if first is not None and last is not None:
                 self._first_reads.setdefault(batches.key, first)
             if self._current is None:
                 # Also pass the markers and aborted records after the last record.

@@ -21,7 +21,7 @@ from raftlog.base.protocol.batches import (
     parse_header,
 )
 from raftlog.base.protocol.compression import Compression, decompress_bounded
-from raftlog.base.protocol.varints import read_varint
+from raftlog.base.protocol.record_fields import read_varint
 
 WHOLE_BYTES_MAX: Final = 16 * 1024  # Sending a batch of this size costs less than decoding it.
 CONTENT_BYTES_MAX: Final = 2 * 1024 * 1024  # Decompressing more would hold the event loop.

@@ -27,7 +27,7 @@ from raftlog.base.protocol.batches import (
 )
 from raftlog.base.protocol.compression import compress
 from raftlog.base.protocol.partial_batches import PlacedRecord, content_of, place_records
-from raftlog.base.protocol.varints import read_varint
+from raftlog.base.protocol.record_fields import read_varint
 from raftlog.clients.records.batch_fetcher.unpacking import BATCH_BYTES_MAX
 
 from .target import Batch, Chunk

@@ -30,7 +30,7 @@ from raftlog.base.protocol.batches import (
 )
 from raftlog.base.protocol.compression import decompress_bounded
 from raftlog.base.protocol.control_records import ControlType, control_type_of
-from raftlog.base.protocol.varints import read_varint
+from raftlog.base.protocol.record_fields import read_varint
 from raftlog.node.core.log.replay.same_key_batches import SameKeyBatches
 
 RECORDS_PER_STEP: Final = 256  # This many records are read between two yields, in 0.3 ms at most.
