@@ -9,7 +9,7 @@ beside_kafka.py lists all workloads that can be compared with Apache Kafka. They
 from shared.py, and their steps from comparing.py and warming.py. results.py saves their samples.
 
 requests.py and replication.py measure small writes. floor.py and replicated_floor.py are the least
-that Python can do for them.
+that Python can do for them. floors.py compares the latter with raftlog and Apache Kafka.
 
 aged.py, aged_starts.py and read_costs.py start nodes on files that aged_data.py has written.
 

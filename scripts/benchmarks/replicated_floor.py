@@ -5,7 +5,8 @@ the CRC, appends, and sends its next fetch in the same callback. The leader answ
 the callback of the second fetch. There are no epochs, indexes or sessions.
 
 A floor that flushes does so on its event loop, which costs the least CPU time. The leader flushes
-once for all batches of a turn of the loop, while the followers flush theirs.
+once for all batches of a turn of the loop, while the followers flush theirs, unless they share its
+disk. Like a node, it flushes a copy in a journal: overwriting a file is quicker than extending one.
 
 A fetch contains only the number of batches that the follower has. A response contains only batches.
 All batches have the same size.
@@ -21,6 +22,7 @@ import tempfile
 from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from mmap import PAGESIZE
 from pathlib import Path
 from struct import Struct
 from typing import Final, cast
@@ -34,11 +36,37 @@ from raftlog.ops.local.ports import HOST, free_ports
 
 TAIL_BYTES: Final = 3  # A produce request has three empty lists of tagged fields after its batch.
 COUNT: Final = Struct(">q")
+JOURNAL_BYTES: Final = 8 * 1024 * 1024
 
 
 def require_intact(batch: bytes) -> None:
     if crc32c(batch[CRC_START:]) != int.from_bytes(batch[CRC_START - 4 : CRC_START], "big"):
         raise ValueError("a batch has a wrong CRC")
+
+
+class Files:
+    """The log of one replica, and its journal if it flushes."""
+
+    def __init__(self, path: str, *, flushes: bool) -> None:
+        self.flushes = flushes
+        self._log = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND)
+        self._journal = os.open(f"{path}.journal", os.O_RDWR | os.O_CREAT)
+        self._journal_at = 0
+        self._unflushed: list[bytes] = []
+        for _ in range(JOURNAL_BYTES // PAGESIZE if flushes else 0):
+            os.write(self._journal, bytes(PAGESIZE))
+        sync_data(self._journal)
+
+    def append(self, records: bytes) -> None:
+        os.write(self._log, records)
+        if self.flushes:
+            self._unflushed.append(records)
+
+    def flush(self) -> None:
+        self._journal_at += os.pwrite(self._journal, b"".join(self._unflushed), self._journal_at)
+        self._journal_at %= JOURNAL_BYTES
+        self._unflushed.clear()
+        sync_data(self._journal)
 
 
 class Peer(asyncio.Protocol):
@@ -50,13 +78,13 @@ class Peer(asyncio.Protocol):
 class Leader:
     """The log, the followers, and the producers that wait."""
 
-    def __init__(self, descriptor: int, batch_bytes: int, topic: str, *, flushes: bool) -> None:
+    def __init__(self, files: Files, batch_bytes: int, topic: str) -> None:
         response = encode_produce_response(12, 0, [(topic, [ProducedPartition(0, 0)])])
         self.length = len(response).to_bytes(4, "big")
         self.rest = response[4:]
-        self.descriptor = descriptor
+        self.files = files
         self.batch_bytes = batch_bytes
-        self.flushes = flushes
+        self.flushes = files.flushes
         self.count = 0
         self.flushed_count = 0
         self.replicas: list[Replica] = []
@@ -65,7 +93,7 @@ class Leader:
 
     def flush(self) -> None:
         if self.flushed_count < self.count:
-            sync_data(self.descriptor)
+            self.files.flush()
             self.flushed_count = self.count
             self.acknowledge()
 
@@ -101,7 +129,7 @@ class Producer(Peer):
         if not batches:
             return
         records = b"".join(batches)
-        os.write(leader.descriptor, records)
+        leader.files.append(records)
         leader.count += len(batches)
         leader.waiting.append((leader.count, self, b"".join(responses)))
         for replica in leader.replicas:
@@ -140,9 +168,8 @@ class Replica(Peer):
 class Follower(Peer):
     """A follower's connection to the leader."""
 
-    def __init__(self, descriptor: int, batch_bytes: int, *, flushes: bool) -> None:
-        self._descriptor = descriptor
-        self._flushes = flushes
+    def __init__(self, files: Files, batch_bytes: int) -> None:
+        self._files = files
         self._batch_bytes = batch_bytes
         self._count = 0
 
@@ -153,16 +180,16 @@ class Follower(Peer):
         for at in range(0, end, size):
             require_intact(data[at : at + size])
         self.pending = data[end:]
-        os.write(self._descriptor, data[:end])
-        if self._flushes:
-            sync_data(self._descriptor)
+        self._files.append(data[:end])
+        if self._files.flushes:
+            self._files.flush()
         self._count += end // size
         self.write(COUNT.pack(self._count))
 
 
 @contextmanager
 def running_replicated_floor(
-    topic: str, batch_bytes: int, *, replicas: int, flushes: bool
+    topic: str, batch_bytes: int, *, replicas: int, flushes: bool, shares_flushes: bool
 ) -> Iterator[tuple[int, list[int]]]:
     """Run the processes. Yield the leader's port, and the process ids, the leader's first."""
     ports = free_ports(2)
@@ -171,7 +198,8 @@ def running_replicated_floor(
 
         def start(number: int) -> subprocess.Popen[bytes]:
             path = Path(directory, str(number))
-            arguments = (number, *ports, path, batch_bytes, topic, int(flushes))
+            own_flushes = flushes and not (number and shares_flushes)
+            arguments = (number, *ports, path, batch_bytes, topic, int(own_flushes))
             command = [sys.executable, "-P", __file__, *map(str, arguments)]
             process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
             stack.callback(process.kill)
@@ -189,13 +217,13 @@ def running_replicated_floor(
 def main(
     number: str, port: str, inner_port: str, path: str, batch_bytes: str, topic: str, flushes: str
 ) -> None:
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND)
+    files = Files(path, flushes=flushes == "1")
     loop = new_fast_loop()
     if int(number):
-        follower = Follower(descriptor, int(batch_bytes), flushes=flushes == "1")
+        follower = Follower(files, int(batch_bytes))
         loop.run_until_complete(loop.create_connection(lambda: follower, HOST, int(inner_port)))
     else:
-        leader = Leader(descriptor, int(batch_bytes), topic, flushes=flushes == "1")
+        leader = Leader(files, int(batch_bytes), topic)
         loop.run_until_complete(loop.create_server(lambda: Replica(leader), HOST, int(inner_port)))
         loop.run_until_complete(
             loop.create_server(lambda: Producer(leader), HOST, int(port), backlog=1000)

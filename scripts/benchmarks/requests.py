@@ -273,10 +273,14 @@ def small_requests(
             for server in servers:
                 server.warm()
             floor = running_replicated_floor(
-                TOPIC, Requests(0).batch_bytes, replicas=nodes, flushes=flushes
+                TOPIC,
+                Requests(0).batch_bytes,
+                replicas=nodes,
+                flushes=flushes,
+                shares_flushes=kinds[0].shares_flushes,
             )
             port, pids = stack.enter_context(floor)
-            servers.append(_idempotent_to(Node(0, port, Path()), pids))
+            servers.append(idempotent_to(Node(0, port, Path()), pids))
             for shape in shapes:
                 what = (
                     f"one small record a request, {described(shape)}, {counted(nodes, 'replica')}"
@@ -382,10 +386,10 @@ def idempotent(cluster: LocalCluster) -> Loaded:
     """Create the topic for the client in Python."""
     first_write(cluster, TOPIC, acks=-1)
     leader = cluster.nodes[cluster.leaders(TOPIC)[0]]
-    return _idempotent_to(leader, _pids(leader, cluster))._replace(name=cluster.name)
+    return idempotent_to(leader, _pids(leader, cluster))._replace(name=cluster.name)
 
 
-def _idempotent_to(leader: Node, pids: Sequence[int]) -> Loaded:
+def idempotent_to(leader: Node, pids: Sequence[int]) -> Loaded:
     producer_ids = itertools.count(1_000_000, max(count for count, _ in SHAPES))
 
     def run(shape: Shape, seconds: float) -> Driven:

@@ -258,23 +258,21 @@ def describe(cluster: LocalCluster, transactional_id: str) -> bool:
         return True
 
 
-def coordinator(cluster: LocalCluster, transactional_id: str) -> WireClient:
-    """Connect to the coordinator of a transactional id."""
+def coordinator(cluster: LocalCluster, key: str, key_type: int = TRANSACTION_KEY) -> WireClient:
+    """Connect to the coordinator of a transactional id, or of another type of key."""
 
     def find() -> int:
         with cluster.client() as client:
             answer = client.request(
                 FIND_COORDINATOR,
-                {"key_type": TRANSACTION_KEY, "coordinator_keys": [transactional_id]},
+                {"key_type": key_type, "coordinator_keys": [key]},
                 version_min=4,
             )
             check(answer.coordinators[0].error_code)
             return int(answer.coordinators[0].node_id)
 
     return cluster.client(
-        cluster.nodes[
-            wait_until(find, what="a transaction coordinator", timeout_s=SAMPLE_TIMEOUT_S)
-        ]
+        cluster.nodes[wait_until(find, what="a coordinator", timeout_s=SAMPLE_TIMEOUT_S)]
     )
 
 
