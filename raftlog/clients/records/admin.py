@@ -47,9 +47,9 @@ from .delivery_problems import ends_sending, error_of_kind
 from .kept_producers import KeptProducers
 from .kept_schemas import KeptSchemas
 from .librdkafka_producer.partitioners import named_partitioner
-from .librdkafka_producer.placement import Placement, with_whole_keys
+from .librdkafka_producer.placement import Placement, TableRecords, with_whole_keys
 from .librdkafka_producer.producers import DELIVERY_TIMEOUT_S_DEFAULT
-from .librdkafka_producer.sender import POLL_EVERY, Sender
+from .librdkafka_producer.sender import POLL_EVERY, Sender, skip_advice
 from .librdkafka_producer.topic_partitioner import TopicPartitioner
 from .librdkafka_producer.topics import Topic
 from .producing import ProduceOptions, with_original_topic
@@ -304,6 +304,9 @@ class RecordAdmin(Connected):
             self._publisher.topics.forget_limits(topic)
         # A file or a table is checked against the topic as it is now.
         is_checked = isinstance(records, RecordFile | Placement)
+        is_whole = is_checked or isinstance(records, list | tuple | TableRecords)
+        if isinstance(records, TableRecords):
+            records = records.records  # These still have their chunks.
         find = self._publisher.ask if is_checked else self._publisher.topic_for_librdkafka
         target = limit.run(partial(find, topic))
         session = target.session
@@ -345,7 +348,6 @@ class RecordAdmin(Connected):
             if isinstance(records, Placement):  # The rows of a table arrive in this form.
                 outgoing = records.placed(outgoing, session, producer, topic)
             if keys is not None:
-                is_whole = is_checked or isinstance(records, list | tuple)
                 outgoing = with_whole_keys(outgoing, keys, may_read_ahead=is_whole)
             sender = limit.run(
                 partial(options.open_sender, session, producer, rejects=rejects, warn=warn)
@@ -640,6 +642,8 @@ class _Source:
             self._raised.add_note(outcome)
             raise self._raised
         if problem is not None:
+            if sender.done_count and sender.committed is None and not has_rejects:
+                raise type(problem)(f"{problem}; {skip_advice(sender.done_count)}")
             raise problem
         report(Progress(sender.counts, completed=sender.acknowledged, total=sender.sent))
 

@@ -29,7 +29,7 @@ from raftlog.clients.records.librdkafka_producer.partitioners import (
     choose_partitioner,
     named_partitioner,
 )
-from raftlog.clients.records.librdkafka_producer.placement import Placement, first_of
+from raftlog.clients.records.librdkafka_producer.placement import Placement, TableRecords, first_of
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.registry_access import LOCAL
 from raftlog.clients.records.text.record_types import parts_of, records_in
@@ -254,11 +254,12 @@ def write(
             parts = parts_of(records)
             records = records_in(chain(list(islice(parts, 1)), parts))
             is_topic_new = client.create_topic(topic)
+        given: Iterable[Any] = TableRecords(records)
         if rows.has_partitions:
-            records = Placement(records, is_topic_new, rows.warn, partitioner=named)
+            given = Placement(records, is_topic_new, rows.warn, partitioner=named)
         return client.produce(
             topic,
-            records,
+            given,
             compression=compression,
             partitioner=partitioner,
             transactional_id=transactional_id,

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import subprocess
+import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
@@ -165,6 +167,49 @@ def test_a_writer_that_would_split_a_key_writes_nothing(
             WRITERS[writer](admin, topic, tmp_path)
         assert len(cluster.records(topic)) == len(KEYS) + 3
         assert admin.produce(topic, records(), partitioner="librdkafka").count == len(KEYS)
+
+
+@pytest.mark.parametrize("before", [3, 1003])
+@pytest.mark.parametrize("writer", ["command", "generator", "asyncio"])
+def test_a_stream_stops_at_the_key_and_can_continue(
+    cluster: Cluster, admin: Admin, topic_with: Callable[..., str], writer: str, before: int
+) -> None:
+    topic = topic_with(*by_hand(), partitions=6)
+    # The second key is in partition 0, where librdkafka would not put it.
+    assert partition_of(KEYS[1].encode(), 6, USUAL) != 0
+    keys = [KEYS[0]] * before + KEYS[1:]
+    lines = "".join(f"{key}:new {number}\n" for number, key in enumerate(keys))
+    given = [Record(f"new {number}", key=key) for number, key in enumerate(keys)]
+
+    def write(rest: list[Record], **options: str) -> object:
+        if writer == "asyncio":
+            return asyncio.run(admin.aproduce(topic, iter(rest), **options))
+        return admin.produce(topic, iter(rest), **options)
+
+    def written() -> list[int]:
+        values = (record.value.split() for record in cluster.records(topic))
+        return sorted(int(words[1]) for words in values if words[0] == b"new")
+
+    if writer == "command":
+        command = [sys.executable, "-m", "raftlog_cli", "produce", topic, "-K:"]
+        command += ["-b", cluster.bootstrap_servers]
+        piped = subprocess.run(command, input=lines, capture_output=True, text=True, check=False)
+        assert piped.returncode == 1
+        assert f"{before:,} acknowledged" in piped.stdout + piped.stderr
+        refusal = piped.stderr
+    else:
+        with pytest.raises(ClientError) as caught:
+            write(given)
+        refusal = str(caught.value)
+    assert written() == list(range(before))
+    assert f"record {before + 1}: " in refusal
+    (name,) = re.findall(r"--partitioner\s+(\w+)", refusal)
+    (skip,) = re.findall(r"skip\s+(?:the )?([\d,]+)", refusal)
+    if writer == "command":
+        run_here("produce", topic, "-K:", "--partitioner", name, "--skip", skip, stdin=lines)
+    else:
+        write(given[int(skip.replace(",", "")) :], partitioner=name)
+    assert written() == list(range(len(keys)))
 
 
 def test_an_input_that_is_too_long_to_check_is_refused_before_its_first_record(

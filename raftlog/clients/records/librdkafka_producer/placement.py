@@ -15,12 +15,12 @@ from raftlog.base.text.display import counted
 from raftlog.clients.client.brokers import Brokers
 from raftlog.clients.client.errors import ClientError
 from raftlog.clients.client.session import Session
-from raftlog.clients.records.text.record_types import ANY_PARTITION, Record, parts_of, records_in
+from raftlog.clients.records.text.record_types import ANY_PARTITION, Record
 
 from .partitioners import java_partition, librdkafka_partition, partition_of
 from .recent_records import recent_records
 from .source_partitions import may_add_partitions, with_partitions
-from .topic_partitioner import KEYS_COMPARED_MIN, TopicPartitioner, partitioner_of
+from .topic_partitioner import KEYS_COMPARED_MIN, TopicPartitioner, WouldSplitKey, partitioner_of
 
 if TYPE_CHECKING:
     from confluent_kafka import Producer
@@ -29,6 +29,16 @@ if TYPE_CHECKING:
 AHEAD_RECORDS_MAX: Final = 50_000
 AHEAD_BYTES_MAX: Final = 16 * 2**20
 KEYS_COMPARED_MAX: Final = 200
+
+
+@dataclass(frozen=True)
+class TableRecords:
+    """The records of a table without partitions. Unlike a generator, they may be read ahead."""
+
+    records: Iterable[Record]
+
+    def __iter__(self) -> Iterator[Record]:
+        return iter(self.records)
 
 
 @dataclass(frozen=True)
@@ -147,8 +157,9 @@ def with_whole_keys(
 ) -> Iterator[Record]:
     """Return the records. The iterator raises ClientError before a key that would be split.
 
-    It checks each chunk as a whole. With `may_read_ahead`, so it does with the first records. If
-    more follow them, it refuses any key, so that the input is not refused after a part was sent.
+    It yields all records before that key, unless `may_read_ahead` lets it check the first records
+    as a whole. If more follow those, it refuses any key among them, so that the input is not
+    refused after a part was sent.
     """
 
     def checked(rest: Iterator[Record]) -> Iterator[Record]:
@@ -156,9 +167,14 @@ def with_whole_keys(
         if ahead and (following := list(islice(rest, 1))):
             ahead += following
             keys._replace(refused_keys=None).check(ahead)
-        for group in chain([ahead], (list(records_in([part])) for part in parts_of(rest))):
-            keys.check(group)
-            yield from group
+        keys.check(ahead)
+        yield from ahead
+        for number, record in enumerate(rest, len(ahead) + 1):
+            try:
+                keys.check([record])
+            except WouldSplitKey as refusal:
+                raise WouldSplitKey(f"record {number}: {refusal}") from None
+            yield record
 
     return checked(iter(records)) if keys.refusal else iter(records)
 

@@ -22,6 +22,7 @@ from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.system.clocks import monotonic_s
+from raftlog.base.text.display import counted
 from raftlog.clients.client.deadlines import TimeLimit, limited, until
 from raftlog.clients.client.errors import ClientError, Interrupted
 from raftlog.clients.client.interrupts import Interrupts
@@ -490,6 +491,10 @@ def counts_text(*, sent: int, acknowledged: int | None, failed: int) -> str:
 
 def outcome_text(sent: int) -> str:
     return "the records before it were sent, nothing after it" if sent else "nothing was sent"
+
+
+def skip_advice(written: int) -> str:
+    return f"to continue, skip the {counted(written, 'record')} already written"
 
 
 def note_end(end_offsets: dict[int, int], partition: int | None, offset: int | None) -> None:

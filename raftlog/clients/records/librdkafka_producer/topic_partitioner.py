@@ -20,6 +20,12 @@ STRAY_SHARE_MAX: Final = 0.1  # A few keys that were placed by hand do not stop 
 ALL_CODES: Final = 2**32  # With this many partitions, the partition of a key is its hash code.
 
 
+class WouldSplitKey(ClientError):
+    """A key would get another partition than its earlier records. Trying again does not help."""
+
+    position = 0  # Of the first such record among those that were checked.
+
+
 class TopicPartitioner(NamedTuple):
     """The partitioner for a topic, by librdkafka's name, and the keys that it would split."""
 
@@ -30,11 +36,13 @@ class TopicPartitioner(NamedTuple):
     refused_keys: frozenset[bytes] | None = frozenset()
 
     def check(self, records: Iterable[Record]) -> None:
-        """Raise ClientError if the partitioner would split the key of one of these records."""
+        """Raise WouldSplitKey if the partitioner would split the key of one of these records."""
         keys = self.refused_keys
-        for record in records:
+        for position, record in enumerate(records):
             if is_placed_by_key(record) and (keys is None or record.key in keys):
-                raise ClientError(self.refusal)
+                error = WouldSplitKey(self.refusal)
+                error.position = position
+                raise error
 
 
 class _Place(NamedTuple):

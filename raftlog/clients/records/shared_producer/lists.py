@@ -6,14 +6,20 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from raftlog.base.system.clocks import monotonic_s, wall_ms
 from raftlog.clients.client.errors import ClientError, Refused
 from raftlog.clients.client.program_warnings import warn_program
 from raftlog.clients.records.kept_schemas import KeptSchemas
 from raftlog.clients.records.librdkafka_producer import expiry
-from raftlog.clients.records.librdkafka_producer.sender import counts_text, note_end, outcome_text
+from raftlog.clients.records.librdkafka_producer.sender import (
+    counts_text,
+    note_end,
+    outcome_text,
+    skip_advice,
+)
+from raftlog.clients.records.librdkafka_producer.topic_partitioner import WouldSplitKey
 from raftlog.clients.records.librdkafka_producer.topics import Topic
 from raftlog.clients.records.record import Record as GivenRecord
 from raftlog.clients.records.text.record_types import Record
@@ -53,8 +59,14 @@ class ListSender:
             records = await self._next_part(rest, conversion)
             if self._encode is not None:
                 records = await self._encoded(topic, records, self._encode)
-            if records:
-                await self._send(topic, records, is_last=len(records) < PART_RECORDS_MAX)
+            try:
+                if records:
+                    await self._send(topic, records, is_last=len(records) < PART_RECORDS_MAX)
+            except WouldSplitKey as refusal:
+                # A list can be sent again as a whole, unless a part of it is written.
+                if self.acknowledged or not isinstance(items, list | tuple):
+                    await self._stop_at_key(topic, records, refusal)
+                raise
             if len(records) < PART_RECORDS_MAX:
                 break
             # Each part costs a round trip. Their sum must not fail a call to a healthy cluster.
@@ -68,6 +80,16 @@ class ListSender:
         if not self.acknowledged:
             # No broker has confirmed that the topic still exists.
             await call.current_topic(call.started_s)
+
+    async def _stop_at_key(
+        self, topic: Topic, records: list[Record], refusal: WouldSplitKey
+    ) -> NoReturn:
+        """Send the records before a refused key, and raise an error that says how to continue."""
+        if refusal.position:
+            await self._send(topic, records[: refusal.position], is_last=True)
+        written = self.acknowledged
+        problem = f"record {written + 1}: {refusal}; {outcome_text(written)}"
+        raise WouldSplitKey(f"{problem}; {skip_advice(written)}" if written else problem) from None
 
     async def _next_part(self, items: Iterator[object], conversion: Conversion) -> list[Record]:
         call = self._call

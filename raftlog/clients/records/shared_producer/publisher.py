@@ -306,10 +306,23 @@ class Call:
             raise
         return delivery
 
+    async def check_keys(self, records: Sequence[Record]) -> None:
+        """Raise WouldSplitKey if `send` would. A call with several parts checks them all first."""
+        _, named = self.publisher.style_of(self.options)
+        topic = self._topic or await self.topic()
+        if (
+            named is None
+            and topic.limits.partition_count > 1
+            and _needs_partitioner(topic, records)
+        ):
+            kept = self.publisher.partitioners.get((topic.name, topic.layout.topic_id))
+            if kept is None or kept.refusal:
+                await self._checked_partitioner(topic, kept, records)
+
     async def _checked_partitioner(
         self, topic: Topic, kept: TopicPartitioner | None, records: Sequence[Record]
     ) -> str:
-        """Return the partitioner of a topic. Raises ClientError if it would split a key."""
+        """Return the partitioner of a topic. Raises WouldSplitKey if it would split a key."""
         if kept is not None:
             with suppress(ClientError):
                 kept.check(records)

@@ -8,6 +8,7 @@ from typing import Final
 
 from raftlog.base.codes import Code
 from raftlog.base.text.spelling import as_option
+from raftlog.clients.records.librdkafka_producer.topic_partitioner import WouldSplitKey
 from raftlog.clients.records.producing import ProduceOptions
 from raftlog.clients.records.shared_producer.publisher import Call, Publisher
 from raftlog.clients.records.shared_producer.waiting import InLoop
@@ -75,7 +76,14 @@ class Sender:
             if start:
                 call.begin_next_part()
                 await call.refresh_topic()
-            delivery = await call.send(records[start : start + part_length])
+            try:
+                if not start and len(records) > part_length:
+                    await call.check_keys(records)
+                delivery = await call.send(records[start : start + part_length])
+            except WouldSplitKey as refusal:
+                if start:  # The topic has changed meanwhile, and earlier parts are written.
+                    raise
+                raise Refusal(409, "key", str(refusal)) from None
             if delivery.errors:
                 raise await call.error_of(delivery)
             if places is not None:

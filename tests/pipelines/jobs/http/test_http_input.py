@@ -565,20 +565,24 @@ def test_the_partitioner_places_the_keys(
     assert found == {b"%d" % number: partition_of(b"%d" % number, 3) for number in range(20)}
 
 
-def test_a_key_that_would_be_split_waits_for_a_named_partitioner(
-    cluster: Cluster, brokers: Brokers, admin: Admin
+def test_a_request_that_would_split_a_key_is_refused_as_a_whole(
+    cluster: Cluster, brokers: Brokers, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("raftlog.pipelines.jobs.http.sending.PART_RECORDS_MAX", 2)
     client = Client("grown")
     admin.create_topic(client.topic, partitions=3, configs={"cleanup.policy": "compact"})
     admin.produce(client.topic, [Record("1", key=str(key), partition=0) for key in range(20)])
-    body = json.dumps({"records": [{"key": 1, "value": {}}]}).encode()
+    split = {"key": 1, "value": {}}
+    placed = split | {"partition": 0}
+    bodies = [json.dumps({"records": each}).encode() for each in ([split], [placed, placed, split])]
     header = "Content-Type: application/vnd.kafka.json.v2+json"
     with running(cluster, client):
-        assert client.post(body, header) == 503
+        assert [client.post(body, header) for body in bodies] == [409, 409]
         eventually(lambda: "--partitioner" in str(read_status(brokers, client.topic)))
+    assert len(cluster.records(client.topic)) == 20
     with running(cluster, client, partitioner=["librdkafka"]):
-        assert client.post(body, header) == 200
-    assert len(cluster.records(client.topic)) == 21
+        assert [client.post(body, header) for body in bodies] == [200, 200]
+    assert len(cluster.records(client.topic)) == 24
 
 
 def test_the_advice_mends_a_changed_secret_and_a_deleted_topic(
