@@ -457,7 +457,8 @@ def test_a_new_table_has_all_rows(lake: Lake, topic_with: TopicWith) -> None:
 def test_an_existing_table_keeps_its_type(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
     lake.sink(topic := topic_with(*objects("n", 1)))
     admin.produce(topic, objects("n", *ROOMS))
-    lake.sink(topic)
+    assert "--types n=long" in lake.refusal(topic)
+    lake.sink(topic, "--types", "n=long")
     assert (lake.read()["n"].type, lake.errors.column("_offset")) == (pa.int64(), [3])
 
 

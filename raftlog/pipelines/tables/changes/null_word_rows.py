@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 
 import pyarrow as pa
@@ -20,7 +20,7 @@ from .layout import ChangeLayout, Column
 
 
 class UndecidedColumns:
-    """Finds the columns that are text only because such words precede their numbers."""
+    """Finds a new table's columns that are text only because such words precede their numbers."""
 
     def __init__(self) -> None:
         self._guesses: defaultdict[str, Guess] = defaultdict(Guess)
@@ -40,27 +40,6 @@ class UndecidedColumns:
                 if guess.has_gaps(()) or is_number(guess.type()) or guess.type() == UNKNOWN:
                     continue
             self._texts.add(column.field)
-
-    def decide(
-        self,
-        changes: Sequence[Change],
-        layout: ChangeLayout,
-        stored_texts: Callable[[Column], Iterable[list[str | None]]],
-    ) -> dict[Column, Column]:
-        """Return replacements for the columns of a table that get their first numbers now."""
-        with_numbers = layout._replace(columns=tuple(layout.texts_with_numbers(changes)))
-        self.add(changes, with_numbers)
-        for column in self.among(with_numbers):
-            guess = self._guesses[column.field]
-            has_words = any(type(each.row.get(column.field)) is str for each in changes)
-            for texts in stored_texts(column):
-                guess.add(texts)
-                has_words |= any(text is not None for text in texts)
-                if not is_number(guess.type()):
-                    break
-            if not (has_words and is_number(guess.type())):
-                self._texts.add(column.field)
-        return self.as_numbers(with_numbers)
 
     def as_numbers(self, layout: ChangeLayout) -> dict[Column, Column]:
         """Return a replacement for each column that has had numbers by now."""

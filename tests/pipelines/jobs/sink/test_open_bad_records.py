@@ -52,6 +52,7 @@ def test_the_records_of_a_sink_from_the_upgrade_on(
         lake.sink(name, "--name", name)
         return open_count(admin, name)
 
+    lake.sink(name, "--name", name, "--types", "n=long")
     assert sink(GOOD) == 0
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(errors_table, "_open_from", lambda *_: None)

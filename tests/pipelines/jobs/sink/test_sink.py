@@ -174,7 +174,7 @@ def test_json_gains_columns_and_keeps_its_kinds(
     )
     bad = [
         '{"n": true}',
-        '{"n": "3"}',
+        '{"n": "three"}',
         '{"price": [1]}',
         "no JSON",
         '{"at": {"X": 1}}',
@@ -182,7 +182,9 @@ def test_json_gains_columns_and_keeps_its_kinds(
     ]
     admin.produce(topic, [grown, *(Record(value, key="k") for value in bad)])
     admin.delete_records({(topic, 0): 1})  # A new sample would give other types.
-    assert lake.sink(topic) == [{"rows": 1, "errors": 6, "offsets": {"0": 8}}]
+    assert lake.sink(topic, "--types", "n=long,price=double") == [
+        {"rows": 1, "errors": 6, "offsets": {"0": 8}}
+    ]
     assert lake.read().select(
         ["n", "price", "later", "at", "items", "N_", "a.b c", "_offset_"]
     ).to_pydict() == {

@@ -10,6 +10,7 @@ import re
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -127,10 +128,15 @@ def test_two_sinks_race(example: Example, topic_with: Callable[..., str], admin:
         ("_commit", [3, "bad", 4]),
         ("_rewrite", [4.5, 5]),
     ]
+    # A guessed type would stop the sinks at the word.
+    types = {"_commit": ("--types", "n=long"), "_rewrite": ("--types", "n=double")}
     for method, numbers in races:
+        sink = partial(example.sink, topic, *types.get(method, ()))
+        if method == "_commit":
+            sink()
         admin.produce(topic, numbered(*numbers))
-        with before_commit(lake, lambda: example.sink(topic), method):
-            assert "another sink has written" in example.sink(topic)
+        with before_commit(lake, sink, method):
+            assert "another sink has written" in sink()
     assert (example.column("n"), example.column("_offset", "_errors")) == (
         [1, 2, 3, 4, 4.5, 5],
         [3],

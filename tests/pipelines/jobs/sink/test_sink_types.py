@@ -60,11 +60,16 @@ def test_the_first_record_does_not_make_a_table_narrow(
         cluster,
         topic,
         lake,
-        lambda: admin.produce(topic, [json.dumps(second), '{"id": 1e-30}', '{"room": "12B"}']),
+        lambda: admin.produce(topic, [json.dumps(second)]),
     )
     assert lake.read().select(list(first)).to_pylist()[:2] == [first, second | {"title": "1776"}]
     assert lake.read().schema.names[:6] == list(first)
     # A double would round the first id, and numbers stay numbers once the sink has caught up.
+    admin.produce(topic, ['{"id": 1e-30}', '{"room": "12B"}'])
+    options: list[str] = []
+    for _ in range(2):
+        options = ["--types", lake.refusal(topic, *options).split()[-1].strip("'")]
+    lake.sink(topic, *options)
     assert lake.errors.column("_offset") == [2, 3]
     assert lake.column("room") == [101, None]
     assert any("the column mag becomes double" in warning for warning in warnings)
@@ -224,10 +229,10 @@ def test_a_column_that_cannot_widen_is_read_only_once(
         mock.patch.object(AppendBuilder, "chunk_limits", (1, None)),
         mock.patch.object(column_choice, "retyped_rows", wraps=column_choice.retyped_rows) as spy,
     ):
-        lake.sink(topic)
+        lake.refusal(topic)
     attempts = [str(call.args[0]) for call in spy.call_args_list]
     assert len(attempts) == len(set(attempts)) > 0
-    assert (lake.column(), len(lake.errors.read())) == ([2**60 + 1], 3)
+    assert (lake.column(), lake.errors.path.exists()) == ([2**60 + 1], False)
 
 
 @pytest.mark.soak_except(lake="iceberg")
@@ -632,7 +637,7 @@ def test_a_large_table_keeps_its_names_and_types_its_lists(
 
 
 @pytest.mark.usefixtures("old_tables")
-def test_words_for_no_value_do_not_make_a_column_of_text(
+def test_text_keeps_its_words_until_numbers_are_declared(
     lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
     first = {"price": "n/a", "at": {"sizes": ["", "NULL"]}, "code": "n/a", "name": "NA"}
@@ -645,6 +650,8 @@ def test_words_for_no_value_do_not_make_a_column_of_text(
     ]
     admin.produce(topic, map(json.dumps, later))
     lake.sink(topic)
+    assert lake.column("price") == ["n/a", None, "9", "10.5", "n/a"]
+    lake.sink(topic, "--types", "price=double,at.sizes[]=decimal(38,0)")
     assert lake.column("price") == [None, None, 9, 10.5, None]
     assert lake.column("at")[:3] == [{"sizes": [None, None]}, None, {"sizes": [2**64 + 1]}]
     assert lake.column("code") == ["n/a", "007", "8", None, None]
@@ -743,11 +750,12 @@ def test_no_type_is_advised_that_a_partition_refuses(
     topic = topic_with(*numbered(1))
     lake.sink(topic, "--partition-by", "n")
     admin.produce(topic, numbered("2", "three"))
-    lake.sink(topic)
-    digits, word = lake.errors.column("_error")
+    refusal = lake.refusal(topic)
+    assert "partitioned by n, so only a new table with --types n=string" in refusal
+    assert refusal.split()[-2:] == ["--types", "n=long"]
+    lake.sink(topic, "--types", "n=long")
+    (word,) = lake.errors.column("_error")
     assert "partitioned by n, so only a new table with --types n=string would hold it" in word
-    assert digits.endswith("; --types n=long would hold it")
-    lake.sink(topic, "--types", "n=long", "--repair")
     assert lake.column() == [1, 2]
 
 

@@ -143,10 +143,10 @@ class AppendBuilder:
         rows, good = self._reader.sorted_out(fitted.rows)
         if self._output.options.stops_at_bad and len(good) < len(rows):
             first_bad = rows[ERROR].is_valid().index(True).as_py()
-            self._stop_before(first_bad, raw, rows, "it is a bad record")
-        if fitted.conflict_row is not None:
-            cause = "its schema has a type that the table's column can't hold"
-            self._stop_before(fitted.conflict_row, raw, rows, cause)
+            cause = f"it is a bad record: {rows[ERROR][first_bad].as_py()}"
+            self._stop_before(first_bad, raw, rows, cause)
+        if fitted.conflict is not None:
+            self._stop_before(fitted.conflict.row, raw, rows, fitted.conflict.cause)
         self._keep(raw, rows, good)
         return True
 
@@ -156,10 +156,10 @@ class AppendBuilder:
         """Keep the rows before the index `end`, and raise ClientError. The sink commits them."""
         self._keep(raw[:end], *self._reader.sorted_out(rows[:end]))
         self._cursor.advance(raw[:end])
-        (row,) = rows.select([PARTITION, OFFSET, ERROR])[end : end + 1].to_pylist()
+        (row,) = rows.select([PARTITION, OFFSET])[end : end + 1].to_pylist()
         raise ClientError(
             f"stopped before {self._cursor.topic.name}-{row[PARTITION]}, offset {row[OFFSET]}, "
-            f"because {cause}: {row[ERROR]}"
+            f"because {cause}"
         )
 
     def _keep(self, raw: pa.RecordBatch, rows: pa.RecordBatch, good: pa.RecordBatch) -> None:

@@ -3,6 +3,9 @@
 New fields always add columns. A change of a type or a name rewrites all rows. A guessed type
 widens at any size, because its records would otherwise be left out. The sink makes other changes
 automatically only while the table is young. After that, the user must declare the type.
+
+Only a declaration changes a column between text and numbers. Text stays text, because it holds any
+later word. The sink stops before a value that guessed numbers or booleans can't hold.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 from itertools import chain
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 import pyarrow as pa
@@ -17,17 +21,16 @@ import pyarrow as pa
 from raftlog.clients.client.errors import ClientError
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
-from raftlog.pipelines.tables.columns import HEADERS, OF_RECORD, distinct
+from raftlog.pipelines.tables.columns import ERROR, HEADERS
 from raftlog.pipelines.tables.declared import Wanted, as_option
-from raftlog.pipelines.tables.formats.inference import Guess
 from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
-from raftlog.pipelines.tables.formats.places import simple_types, type_at, values_at, with_type_at
-from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE, Type, is_number
+from raftlog.pipelines.tables.formats.places import simple_types, type_at
+from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE, is_number
 
 from ..stores.layout import Layout
 from ..stores.store import Store
 from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
-from .reading import Growth, LayoutReader, RowMisfit, advice_for, several_types
+from .reading import Growth, LayoutReader, RowMisfit, advice_for, several_types, wrong_guess
 from .retyping import Change, changed_partition_column, changes_between, retyped_rows
 from .widening import widenings
 
@@ -37,15 +40,18 @@ YOUNG_ROWS_MAX: Final = SAMPLE_DEFAULT
 WIDENINGS_MAX: Final = 100
 
 
-class Fitted(NamedTuple):
-    """Decoded records.
+class Conflict(NamedTuple):
+    """A record that the sink must not pass until the user declares a type."""
 
-    `conflict_row` is the index of the first record whose schema has a type that its column can't
-    hold, or None.
-    """
+    row: int
+    cause: str
+
+
+class Fitted(NamedTuple):
+    """Decoded records, and the first conflict among them."""
 
     rows: pa.RecordBatch
-    conflict_row: int | None
+    conflict: Conflict | None
 
 
 class ColumnChoice:
@@ -120,12 +126,26 @@ class ColumnChoice:
 
         misfits = list(self._reader.misfits(raw, rows))
         for _ in range(WIDENINGS_MAX):
-            if not self._widen(misfits, rows):
+            if not self._widen(misfits):
                 break
             rows = self._reader.table.decoded(raw)
             misfits = list(self._reader.misfits(raw, rows))
-        conflict_rows = (each.row for each in misfits if each.misfit.is_evolved)
-        return Fitted(rows, min(conflict_rows, default=None))
+        conflicts = (self._conflict(each, rows) for each in sorted(misfits, key=attrgetter("row")))
+        return Fitted(rows, next(filter(None, conflicts), None))
+
+    def _conflict(self, found: RowMisfit, rows: pa.RecordBatch) -> Conflict | None:
+        """Return None if the misfit only makes its record bad."""
+        row, part, misfit = found
+        if misfit.is_evolved:
+            cause = "its schema has a type that the table's column can't hold"
+            return Conflict(row, f"{cause}: {rows[ERROR][row].as_py()}")
+        layout = self._reader.layout
+        kind = type_at(layout.values.type, misfit.place)
+        is_guessed = part == "value" and not layout.values.has_schemas
+        if not is_guessed or not (is_number(kind) or kind == pa.bool_()):
+            return None
+        text = JSON if misfit.needed == JSON else pa.string()
+        return Conflict(row, wrong_guess(layout, misfit.place, guessed=kind, text=text))
 
     def _layout_with_fields(self, raw: pa.RecordBatch) -> Layout | None:
         """Return a layout with fields for a young table of text or bytes, or None for no change.
@@ -189,7 +209,7 @@ class ColumnChoice:
             if type_at(fields_before, (*outer, new)) == UNKNOWN:
                 self._on_renaming((*outer, old), (*outer, new), warning)
 
-    def _widen(self, misfits: list[RowMisfit], rows: pa.RecordBatch) -> bool:
+    def _widen(self, misfits: list[RowMisfit]) -> bool:
         """Widen each column at most once, for its first misfit that a wider type would hold.
 
         Return False if no column has changed. Otherwise the caller must decode the records again.
@@ -205,43 +225,13 @@ class ColumnChoice:
             if attempt in tried or not is_unchanged:
                 continue
             tried.add(attempt)
-            choices = widenings(fields, misfit)
-            if part == "value":
-                kind = self._number_type_after_words(misfit.place, misfits, rows)
-                if kind is not None:
-                    numbers = with_type_at(fields.type, misfit.place, kind)
-                    choices.insert(0, fields._replace(type=numbers))
-            for wider_fields in choices:
+            for wider_fields in widenings(fields, misfit):
                 wider = layout.with_fields(part, wider_fields)
                 if wider != layout and self._may_widen(wider, misfit):
                     layout = wider
                     break
         self._adopt(layout)
         return layout != before
-
-    def _number_type_after_words(
-        self, place: Place, misfits: list[RowMisfit], rows: pa.RecordBatch
-    ) -> Type | None:
-        """Return the type of the first numbers in a field that has had only words such as `n/a`."""
-        fields = self._reader.layout.values
-        is_guessed = not fields.has_schemas and place not in self._reader.certain_texts
-        if not is_guessed or type_at(fields.type, place) != pa.string():
-            return None
-        of_values = (each.misfit for each in misfits if each.part == "value")
-        guess = Guess()
-        guess.add([misfit.value for misfit in of_values if misfit.place == place])
-        if not is_number(guess.type()):
-            return None
-        names = distinct(fields.type.names, reserved=OF_RECORD)
-        name = names[fields.type.get_field_index(place[0])]
-        self._commit()
-        stored = (part.column(0).combine_chunks() for part in self._store.tables([name]))
-        for column in chain([rows[name]], stored):
-            if type_at(column.type, place[1:]) != UNKNOWN:
-                guess.add(values_at(column, place[1:]).unique().to_pylist())
-            if not is_number(guess.type()):
-                return None
-        return guess.type()
 
     def _may_widen(self, wider: Layout, misfit: Misfit) -> bool:
         """In a large table, the sink stops at a schema's new type instead. That loses no record."""
@@ -303,7 +293,9 @@ class ColumnChoice:
                 self._warn(several_types(self._store.place, text_of_place(place), "JSON", fix))
             if kind == MIXED != old:
                 fix = advice_for(layout, declaration_of(place, JSON))
+                for_numbers = advice_for(layout, declaration_of(place, pa.float64()))
                 self._warn(
                     f"{self._store.place}: {text_of_place(place)} has strings, so its other "
-                    f"values are stored as text; choose a type, as with {fix}"
+                    f"values are stored as text; choose a type, as with {fix}; "
+                    f"for numbers among words such as 'n/a': {for_numbers}"
                 )

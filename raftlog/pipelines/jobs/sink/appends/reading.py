@@ -13,7 +13,7 @@ import pyarrow as pa
 from raftlog.clients.client.errors import ClientError, InvalidArgument
 from raftlog.clients.records.schemas.codec import Part, SchemaId
 from raftlog.clients.records.schemas.conversion import PARTS, subject_of
-from raftlog.clients.records.schemas.declared_types import Place, parse_declaration
+from raftlog.clients.records.schemas.declared_types import Place, parse_declaration, text_of_place
 from raftlog.clients.records.schemas.registry import SchemaRegistry
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
 from raftlog.pipelines.tables.client import NO_REGISTRY, TableClient
@@ -21,8 +21,8 @@ from raftlog.pipelines.tables.columns import ERROR, PARTITION, RAW_KEY, RAW_VALU
 from raftlog.pipelines.tables.declared import Declared, Wanted, as_option, option_for_keys
 from raftlog.pipelines.tables.decoding import Decoder, null_word_warner
 from raftlog.pipelines.tables.formats.evolution import Renaming
-from raftlog.pipelines.tables.formats.misfits import Misfit
-from raftlog.pipelines.tables.formats.places import covers, simple_types, type_at
+from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
+from raftlog.pipelines.tables.formats.places import covers, type_at
 from raftlog.pipelines.tables.formats.types import UNKNOWN, Type
 from raftlog.pipelines.tables.lake_partitions import unfit_for_partitions
 from raftlog.pipelines.tables.misspellings import misspellings
@@ -75,8 +75,6 @@ class LayoutReader:
         self._on_null_word = null_word_warner(topic.name, warn)
         # The usual types of the fields that were found to need JSON.
         self.usual_types: dict[Place, Type] = {}
-        # The fields that a new table has as text because of some record, which may be far ahead.
-        self.certain_texts: set[Place] = set()
         self._registry_url = registry_url
         self._registry: SchemaRegistry | None = None
         self._versions: dict[Part, tuple[SchemaId, ...]] = dict.fromkeys(PARTS, ())
@@ -150,8 +148,6 @@ class LayoutReader:
         )
         self.check_names(declared, values, warn)
         self.usual_types |= of_values.usual_types(values.type)
-        texts = {place for place, kind in simple_types(values.type) if kind == pa.string()}
-        self.certain_texts = texts - of_values.undecided(values.type)
         return Layout(keys, values, may_widen=True).declaring(declared)
 
     def layout_with_fields(self, sample: Iterable[pa.RecordBatch]) -> Layout | None:
@@ -314,6 +310,17 @@ def several_types(table: str, field: str, stored_as: str, fix: str) -> str:
     return (
         f"{table}: {field} has values of several types, so it is stored as {stored_as}; "
         f"a new table with {fix} would have that type, and the other records would be bad"
+    )
+
+
+def wrong_guess(layout: Layout, place: Place, *, guessed: Type, text: Type) -> str:
+    """Return why a sink stops at a value that a guessed type can't hold, and how to continue."""
+    as_text = advice_for(layout, declaration_of(place, text))
+    as_before = as_option(declaration_of(place, guessed))
+    return (
+        f"its value of {text_of_place(place)} does not fit the type that was guessed from "
+        f"earlier ones. To keep all values as text: {as_text}. "
+        f"To keep the type, and make such records bad: {as_before}"
     )
 
 

@@ -11,7 +11,7 @@ path, all records are parsed again into changes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
@@ -47,8 +47,6 @@ from .writer import REFERENCES, StillReferenced, Writer
 BACKLOG_RECORDS_MIN: Final = 500
 # A trigger may filter rows on purpose. If it discards so many in a row, that is reported.
 DISCARDED_ROWS_MIN: Final = 20
-# More than the words for "no value" have spellings, so any other text shows among so many.
-DISTINCT_TEXTS_MAX: Final = 10_000
 
 
 class _Converted(NamedTuple):
@@ -152,14 +150,6 @@ class PostgresTable(ChangeTable):
         query = f"SELECT 1 FROM {self.store.sql_name} WHERE num_nonnulls({quote(name)}) = 1"
         with self.store.transaction():
             return bool(self.store.database.run(f"{query} LIMIT 1"))
-
-    def distinct_texts(self, name: str) -> Iterator[list[str | None]]:
-        if not self.has_column(name):
-            return
-        query = f"SELECT DISTINCT {quote(name)}::text FROM {self.store.sql_name} LIMIT $1"
-        with self.store.transaction():
-            rows = self.store.database.run(query, DISTINCT_TEXTS_MAX)
-        yield [text for (text,) in rows]
 
     def commit_layout(self, migration: Migration) -> None:
         self.store.write(self._output.state(), partial(self._alter, migration))

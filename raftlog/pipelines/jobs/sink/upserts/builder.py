@@ -20,7 +20,7 @@ from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
 from raftlog.pipelines.tables.changes.keyless import KeylessRows
 from raftlog.pipelines.tables.changes.kinds import BIGINT, NUMBER, TEXT
-from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column, declared_kinds
+from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column, declared_kinds, is_of_kind
 from raftlog.pipelines.tables.changes.null_word_rows import UndecidedColumns, clear_null_words
 from raftlog.pipelines.tables.changes.parsing import horizon_after, obstacle, warn_of_deleted_start
 from raftlog.pipelines.tables.columns import ERROR, KEY, OFFSET, PARTITION
@@ -33,7 +33,7 @@ from raftlog.pipelines.tables.sampling import sample_of
 from raftlog.pipelines.tables.scan import ROWS_MAX
 from raftlog.pipelines.tables.table import undecoded
 
-from ..appends.reading import several_types
+from ..appends.reading import several_types, wrong_guess
 from ..bad_records.repair import Repair
 from ..bad_records.replaced_records import RecordId, are_newest
 from ..bad_records.rows import bad_rows
@@ -87,7 +87,6 @@ class ChangeBuilder:
         self.has_met_compaction = False
         self._on_null_word = null_word_warner(self._cursor.topic.name, output.warn)
         self._mixed_fields: set[str] = set()  # Those that have had a warning.
-        self._undecided = UndecidedColumns()
         self._keyless_rows: KeylessRows | None = None  # None until a change needs them.
         self.bad_row_ids: Callable[[], Iterable[RowId]] = tuple  # A copy sets this.
         output.layout = Layout(may_widen=True, changes=ChangeLayout(output.options.upserts))
@@ -138,7 +137,7 @@ class ChangeBuilder:
 
     def _covering_topic(self, layout: ChangeLayout) -> ChangeLayout:
         """Return a first layout whose guessed types hold all values that the topic has."""
-        undecided = self._undecided
+        undecided = UndecidedColumns()
         with self._cursor.chunks(self._cursor.topic.offsets) as chunks:
             for raw, _ in chunks:
                 fields = {each.field: CHECKED_TYPES.get(each.kind, JSON) for each in layout.columns}
@@ -196,27 +195,23 @@ class ChangeBuilder:
         for warning in migration.warnings():
             self._output.warn(f"{self._output.store.place}: {warning}")
 
-    def _stored_texts(self, column: Column) -> Iterable[list[str | None]]:
-        self._output.commit()  # The values in memory count, too.
-        return self.table.distinct_texts(column.name)
-
-    def _warn_of_numbers_in_text(self, changes: list[Change], layout: ChangeLayout) -> None:
-        for column in layout.texts_with_numbers(changes):
+    def _warn_of_numbers_in_text(self, changes: list[Change]) -> None:
+        for column in self._output.changes_layout.texts_with_numbers(changes):
             if column.field not in self._mixed_fields:
                 self._output.warn_once(
                     f"{self._output.store.place}: the column {column.name} is text, "
-                    "so its numbers are stored as text; for numbers, fill a new table"
-                    f" with {as_option(declaration_of((column.field,), pa.float64()))}"
+                    "so its numbers are stored as text; for numbers among words such as 'n/a', "
+                    f"continue with {as_option(declaration_of((column.field,), pa.float64()))}"
                 )
 
     def grown(self, changes: list[Change]) -> ChangeLayout:
         """Return the layout for these changes. A copy keeps the columns of its definition."""
         if self.definition is None and self._output.layout.origin is None:
-            layout = self._output.changes_layout
-            layout = layout.replacing(self._undecided.decide(changes, layout, self._stored_texts))
-            self._warn_of_numbers_in_text(changes, layout)
-            clear_null_words(changes, layout, self._on_null_word)
-            layout = layout.grown_for_all(changes, self.table.NAMING, self._warn_of_mixed)
+            self._warn_of_numbers_in_text(changes)
+            clear_null_words(changes, self._output.changes_layout, self._on_null_word)
+            layout = self._output.changes_layout.grown_for_all(
+                changes, self.table.NAMING, self._warn_of_mixed
+            )
             return self.table.with_exact_numbers(layout, changes, self.stage)
         # Older records lose the fields that the definition lacks.
         layout = self._output.changes_layout
@@ -311,8 +306,8 @@ class ChangeBuilder:
             if change.error is not None and change.record_id not in ahead:
                 if self._output.options.stops_at_bad:
                     problem = f"it is a bad record: {change.error}"
-                elif wrong_guess := self._wrong_guess(change):
-                    problem = wrong_guess
+                elif advice := self._wrong_guess(change):
+                    problem = advice
                 else:
                     bad.append(index)
             if problem is not None:
@@ -324,22 +319,27 @@ class ChangeBuilder:
         return True
 
     def _wrong_guess(self, change: Change) -> str | None:
-        """Return the advice if a guessed type would turn a value of a plain record into null.
+        """Return the advice if a guessed type can't hold a value of a plain record.
 
         After a change event, the table is reported as differing instead.
         """
-        if change.op != PLAIN or not change.misfits:
+        if change.op != PLAIN:
             return None
-        wrong = set(change.misfits).intersection(change.form.guessed)
-        for column in self._output.changes_layout.columns:
+        columns = self._output.changes_layout.columns
+        misfits = set(change.misfits)
+        if not self._output.options.upserts and change.record_id in self._output.refused:
+            # PostgreSQL refuses an appended row as a whole, so the change has no misfits.
+            misfits = {
+                field
+                for field, _, kind, _, _ in columns
+                if kind in CHECKED_TYPES and not is_of_kind(change.row.get(field), kind)
+            }
+        wrong = misfits.intersection(change.form.guessed)
+        for column in columns:
             if column.field in wrong and column.kind != TEXT and not column.is_declared:
-                place = (column.field,)
-                as_text = as_option(declaration_of(place, pa.string()))
-                as_before = as_option(declaration_of(place, arrow_type(column.arrow_kind)))
-                return (
-                    f"its value of {column.field} does not fit the type that was guessed from "
-                    f"earlier ones. To keep all values as text, continue with {as_text}. "
-                    f"To store null and a bad record, continue with {as_before}"
+                kind = arrow_type(column.arrow_kind)
+                return wrong_guess(
+                    self._output.layout, (column.field,), guessed=kind, text=pa.string()
                 )
         return None
 

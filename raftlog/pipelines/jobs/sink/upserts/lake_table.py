@@ -112,9 +112,6 @@ class LakeTable(ChangeTable):
             return (rows[column.name].to_pylist() for rows, _, _ in stage.parts())
         return (rows.column(0).to_pylist() for rows in self._store.tables([column.name]))
 
-    def distinct_texts(self, name: str) -> Iterator[list[str | None]]:
-        return (rows.column(0).unique().to_pylist() for rows in self._store.tables([name]))
-
     def new_stage(self, migration: Migration | None) -> LakeStage:
         return LakeStage(self._store, lambda: self._output.changes_layout, migration)
 

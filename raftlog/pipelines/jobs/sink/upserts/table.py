@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Protocol
 
 import pyarrow as pa
@@ -90,10 +90,6 @@ class ChangeTable(ABC):
     @abstractmethod
     def _has_values(self, name: str) -> bool:
         """True if this column of the table is not null in some row."""
-
-    @abstractmethod
-    def distinct_texts(self, name: str) -> Iterator[list[str | None]]:
-        """Yield the committed values of a column of text in parts, each without duplicates."""
 
     def with_exact_numbers(
         self, layout: ChangeLayout, changes: list[Change], stage: Stage | None

@@ -58,6 +58,7 @@ class Table:
         self.place = place
         self.topic = f"shop{next(NUMBERS)}.public.orders"
         self.notes = ""
+        self.mode: tuple[str, ...] = ("--upsert",)
         self._latest: list[dict[str, Any]] = []
 
     def produce(self, *records: Record) -> None:
@@ -75,7 +76,7 @@ class Table:
             return self
         place = self.place
         where = place.option if isinstance(place, Lake) else ("--postgres", place.url)
-        arguments = ("sink", self.topic, *where, "--upsert", "--until-end", *options.split())
+        arguments = ("sink", self.topic, *where, *self.mode, "--until-end", *options.split())
         self.notes = run_here(*arguments, status=status)[1]
         return self
 
@@ -154,24 +155,37 @@ def test_a_sink_stops_before_a_word_among_guessed_numbers(
     assert table.follow(options=options[advice]).values() == kept
 
 
-def test_words_for_no_value_do_not_make_a_column_of_text(table: Table) -> None:
-    def follow(*rows: dict[str, Any]) -> None:
-        table.follow(*(Record(row, key=str(row["id"])) for row in rows))
+@only_sinks
+@pytest.mark.parametrize("is_upsert", [True, False], ids=["upsert", "append"])
+@pytest.mark.parametrize("flushes", [[[1], [2]], [[1, 2]]], ids=["apart", "together"])
+def test_only_a_declaration_changes_between_text_and_numbers(
+    table: Table, is_upsert: bool, flushes: list[list[int]]
+) -> None:
+    table.mode = ("--upsert",) if is_upsert else ()
+    columns = {"word": ["n/a", 5, "great"], "gap": [5, "n/a", "great"], "n": [5, 6, "great"]}
+    rows = [{"id": at} | {name: each[at] for name, each in columns.items()} for at in range(3)]
+    notes = ""
+    for flush in [[0], *flushes]:
+        records = (Record(rows[at], key=str(at), partition=0) for at in flush)
+        notes += table.follow(*records, status=int(2 in flush)).notes
+    assert "'n/a' in gap, which is null among numbers" in notes
+    for status in (1, 0):
+        assert table.values("word") == {0: "n/a", 1: "5"}
+        table.follow(options=re.findall(r"--types\s+\w+=string", table.notes)[-1], status=status)
+    assert table.values("word") == {0: "n/a", 1: "5", 2: "great"}
+    assert table.values("gap") == {0: "5", 1: None, 2: "great"}
+    assert table.values("n") == {0: "5", 1: "6", 2: "great"}
 
-    words = {"n": "n/a", "whole": " \\N", "large": "", "code": "NA"}
-    follow({"id": 0} | words, {"id": 1, "code": "007"})
-    follow({"id": 2, "n": 9, "whole": 1, "large": 2**64 + 1, "code": 8}, {"id": 3, "n": 10.5})
-    assert table.values() == {0: None, 1: None, 2: 9, 3: 10.5}
-    assert table.values("whole") == {0: None, 1: None, 2: 1, 3: None}
-    assert table.values("large") == {0: None, 1: None, 2: 2**64 + 1, 3: None}
-    assert table.values("code") == {0: "NA", 1: "007", 2: "8", 3: None}
 
-
-@pytest.mark.parametrize("table", ["postgres"], indirect=True)
-def test_a_declaration_makes_stored_words_for_no_value_null(table: Table) -> None:
-    records = (Record({"id": key, "n": n}, key=str(key)) for key, n in enumerate(["n/a", 9]))
-    assert table.follow(*records, options="--types n=string").values() == {0: "n/a", 1: "9"}
-    assert table.follow(options="--types n=double").values() == {0: None, 1: 9}
+@only_sinks
+@pytest.mark.parametrize("is_upsert", [True, False], ids=["upsert", "append"])
+def test_a_declaration_makes_stored_words_for_no_value_null(table: Table, is_upsert: bool) -> None:
+    table.mode = ("--upsert",) if is_upsert else ()
+    for key, n in enumerate(["n/a", 9]):
+        table.follow(Record({"id": key, "n": n}, key=str(key)))
+    assert table.values() == {0: "n/a", 1: "9"}
+    (advice,) = re.findall(r"--types\s+n=double", table.notes)
+    assert table.follow(options=advice).values() == {0: None, 1: 9}
 
 
 @only_arrow

@@ -34,12 +34,14 @@ long = pytest.mark.long
 def test_each_record_is_appended_once(target: Target, database: Database) -> None:
     database.run("CREATE PUBLICATION everything FOR ALL TABLES")
     target.sink('{"n": 1, "text": ""}', '{"n": 12345678901234567.25, "text": "a\\n\\\\.\\n"}', "{")
-    target.sink('{"n": 3, "more": {"a": 1}}', '{"n": "many"}')
+    target.sink('{"n": 3, "more": {"a": 1}}', '{"n": "many"}', status=1)
     assert database.run("SELECT n, text, more FROM orders ORDER BY _offset") == [
         (1, "", None),
         (Decimal("12345678901234567.25"), "a\n\\.\n", None),
         (3, None, {"a": 1}),
     ]
+    assert database.run("SELECT _offset FROM orders_errors ORDER BY 1") == [(2,)]
+    target.sink(options="--types n=decimal(38,2)")
     assert database.run("SELECT _offset FROM orders_errors ORDER BY 1") == [(2,), (4,)]
     assert "repaired 1 bad record" in target.sink(options="--types n=string --repair")
     assert database.value("SELECT count(*) FROM orders") == 4
