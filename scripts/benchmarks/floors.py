@@ -44,7 +44,11 @@ type Samplers = Mapping[str, Callable[[], float]]  # By the name of the row.
 SHAPES: Final = ((100, 1), (100, 5))
 OFFSET: Final = "commit an offset"
 TRANSACTION: Final = "commit an empty transaction"
-UNITS: Final = {**{described(shape): "/s" for shape in SHAPES}, OFFSET: "ms", TRANSACTION: "ms"}
+WRITE: Final = "a small write, against Kafka's commit of an offset"
+UNITS: Final = {
+    **dict.fromkeys(map(described, SHAPES), "/s"),
+    **dict.fromkeys((OFFSET, TRANSACTION, WRITE), "ms"),
+}
 GROUP: Final = "floors"
 GROUP_KEY: Final = 0
 PRODUCE_VERSION: Final = 12  # The floor answers only in this version.
@@ -68,6 +72,22 @@ def _median_ms(request: Callable[[], object]) -> float:
     return statistics.median(repeated(timed))
 
 
+def _batch() -> bytes:
+    return bytes(encode_batch([Record(0, time.time_ns() // 10**6, None, b"v" * RECORD_BYTES)]))
+
+
+def _writes_ms(port: int) -> float:
+    topics = [{"name": TOPIC, "partition_data": [{"index": 0, "records": _batch()}]}]
+    fields = {"transactional_id": None, "acks": -1, "timeout": 10_000, "topic_data": topics}
+
+    def write() -> None:
+        answer = client.request_unadvertised(ApiKey.PRODUCE, PRODUCE_VERSION, fields)
+        check(answer.responses[0].partition_responses[0].error_code)
+
+    with WireClient(HOST, port, timeout_s=SAMPLE_TIMEOUT_S) as client:
+        return _median_ms(write)
+
+
 @contextmanager
 def _cluster(kind: type[LocalCluster]) -> Iterator[Samplers]:
     with running_cluster(3, kind) as cluster:
@@ -89,22 +109,19 @@ def _cluster(kind: type[LocalCluster]) -> Iterator[Samplers]:
         def empty_transactions() -> float:
             return statistics.median(each_ms for each_ms, _ in transactions.commit_many(cluster))
 
-        yield _rates(server) | {OFFSET: offsets, TRANSACTION: empty_transactions}
+        leader = cluster.nodes[cluster.leaders(TOPIC)[0]]
+        writes = offsets if kind is KafkaCluster else partial(_writes_ms, leader.port)
+        yield _rates(server) | {OFFSET: offsets, TRANSACTION: empty_transactions, WRITE: writes}
 
 
 @contextmanager
 def _floor() -> Iterator[Samplers]:
-    batch = encode_batch([Record(0, 0, None, b"v" * RECORD_BYTES)])
-    topics = [{"name": TOPIC, "partition_data": [{"index": 0, "records": batch}]}]
-    fields = {"transactional_id": None, "acks": -1, "timeout": 10_000, "topic_data": topics}
-    floor = running_replicated_floor(
-        TOPIC, len(batch), replicas=3, flushes=True, shares_flushes=True
-    )
-    with floor as (port, pids), WireClient(HOST, port, timeout_s=SAMPLE_TIMEOUT_S) as client:
-        write = partial(client.request_unadvertised, ApiKey.PRODUCE, PRODUCE_VERSION, fields)
-        writes = partial(_median_ms, write)
+    with running_replicated_floor(
+        TOPIC, len(_batch()), replicas=3, flushes=True, shares_flushes=True
+    ) as (port, pids):
         server = idempotent_to(Node(0, port, Path()), pids)
-        yield _rates(server) | {OFFSET: writes, TRANSACTION: writes}
+        writes = partial(_writes_ms, port)
+        yield _rates(server) | dict.fromkeys((OFFSET, TRANSACTION, WRITE), writes)
 
 
 def _sample(row: str, system: Samplers) -> list[float]:
