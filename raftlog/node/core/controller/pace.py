@@ -103,7 +103,7 @@ class Pace:
         slow = [broker for broker in brokers if any(fault.is_mild for fault in broker.faults)]
         suspects = evidence.suspects()
         self.needs_reports = bool(slow or suspects)
-        self._follow_trial(evidence, now_ms)
+        self._follow_trial(evidence, {broker.node_id for broker in slow}, now_ms)
 
         faults = {}
         for broker in slow:
@@ -133,19 +133,28 @@ class Pace:
             return True  # The verdict is not committed yet.
         return evidence.has_comparable_load(blamed, factor=TRIED_LOAD_FACTOR)
 
-    def _follow_trial(self, evidence: _Evidence, now_ms: int) -> None:
+    def _follow_trial(self, evidence: _Evidence, demoted: set[NodeId], now_ms: int) -> None:
         """Note if the trial has failed. Remember that for as long as its load stays slow."""
         trial = self._trial
         if trial is None:
             return
         limit_ms = trial.wait_ms // SLOWER_FACTOR
-        if now_ms >= trial.ends_ms or evidence.quick_load(limit_ms) > trial.load_bytes_per_s:
+        quick_load = evidence.quick_load(limit_ms)
+        is_due = now_ms >= trial.ends_ms
+        if quick_load > trial.load_bytes_per_s or (is_due and trial.has_failed):
             self._trial = None
-            return
-        trial.has_failed |= evidence.is_slow_without(trial.demoted, limit_ms)
-        if trial.has_failed and trial.is_about(evidence.slow_load):
-            trial.load_bytes_per_s = max(trial.load_bytes_per_s, evidence.slow_load)
-            trial.ends_ms = now_ms + MEMORY_MS
+        elif is_due:
+            # On a very narrow link, the waits are so long that too few end to count as slow.
+            if evidence.longest_wait_without_ms(trial.demoted) > max(limit_ms, SLOW_MS):
+                trial.has_failed = True
+                trial.ends_ms = now_ms + MEMORY_MS
+            elif trial.is_about(quick_load) or trial.demoted.isdisjoint(demoted):
+                self._trial = None
+        else:
+            trial.has_failed |= evidence.is_slow_without(trial.demoted, limit_ms)
+            if trial.has_failed and trial.is_about(evidence.slow_load):
+                trial.load_bytes_per_s = max(trial.load_bytes_per_s, evidence.slow_load)
+                trial.ends_ms = now_ms + MEMORY_MS
 
     def _newcomers(self, brokers: Sequence[Broker], now_ms: int) -> set[NodeId]:
         """Note the live brokers, and return those that have come within the last WINDOW_MS."""
@@ -273,6 +282,10 @@ class _Evidence:
         return any(
             suspect.isdisjoint(pair.ends) and pair.wait.mean_ms > limit_ms for pair in self._slow
         )
+
+    def longest_wait_without_ms(self, suspect: frozenset[NodeId]) -> int:
+        waits = (pair.wait.mean_ms for pair in self._writes if suspect.isdisjoint(pair.ends))
+        return max(waits, default=0)
 
     def quick_load(self, limit_ms: int, *, without: Collection[NodeId] = ()) -> int:
         """Return the highest load that a follower copies within `limit_ms`."""

@@ -434,6 +434,15 @@ def test_a_move_that_has_not_helped_is_not_repeated(assignments, load_bytes):
     assert not cluster.faults
 
 
+@pytest.mark.parametrize("wait_ms", [6000, 27_000])
+def test_a_move_has_not_helped_if_the_waits_are_too_long_to_count_as_slow(wait_ms):
+    cluster = BusyCluster(load_bytes=20_000)
+    cluster.set(1, send_ms=300)
+    cluster.set(2, 3, send_ms=wait_ms)
+    cluster.run(200)
+    assert cluster.leaders == [1, 2, 1]
+
+
 def test_equally_slow_reads_cost_only_one_move():
     cluster = BusyCluster()
     cluster.set(1, 2, 3, read_ms=300)
