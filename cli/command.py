@@ -14,12 +14,12 @@ import typer
 from typer.core import TyperArgument, TyperCommand
 
 from raftlog.base.text.passwords import without_passwords
-from raftlog.clients.client.default_cluster import (
+from raftlog.clients.connection.default_cluster import (
     BOOTSTRAP_VARIABLE,
     choose_cluster,
     default_node_for,
 )
-from raftlog.clients.client.session import TIMEOUT_S_DEFAULT, Session
+from raftlog.clients.connection.session import TIMEOUT_S_DEFAULT, Session
 
 from .common_options import CLUSTER_OPTIONS, Given, given_to, ignores
 from .hints import hinting

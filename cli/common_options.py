@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple
 import typer
 from typer.core import TyperOption
 
-from raftlog.clients.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
-from raftlog.clients.client.session import BOOTSTRAP_DEFAULT, TIMEOUT_S_DEFAULT
+from raftlog.clients.connection.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
+from raftlog.clients.connection.session import BOOTSTRAP_DEFAULT, TIMEOUT_S_DEFAULT
 
 from .numbers import SECONDS, accept_plain_numbers
 from .paths import accept_home, refuse_option_as_path

@@ -15,7 +15,7 @@ import typer
 from .common_options import given_to
 
 if TYPE_CHECKING:
-    from raftlog.clients.client.brokers import Brokers
+    from raftlog.clients.connection.brokers import Brokers
 
 TIMEOUT_S: Final = 1.0  # The user has pressed Tab and is waiting.
 OFFERED_MAX: Final = 1000
@@ -32,7 +32,7 @@ def names_from_cluster(
 
     def ask() -> None:
         with contextlib.suppress(Exception):
-            from raftlog.clients.client.brokers import Brokers
+            from raftlog.clients.connection.brokers import Brokers
 
             with Brokers(_session(context)) as brokers:
                 matches = sorted(name for name in names(brokers) if name.startswith(incomplete))

@@ -23,8 +23,8 @@ from raftlog.clients.admin.queries.configs import (
     Resource,
     visible_configs,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.erasure import NO_RETENTION, alter_command
 
 from .command import CommandSession

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.clients.client.errors import ClientError, Interrupted, InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import ClientError, Interrupted, InvalidArgument, Unreachable
 
 EXIT_OK: Final = 0
 EXIT_FAILED: Final = 1

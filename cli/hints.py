@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from itertools import pairwise
 from typing import Any, Final
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 DETACH: Final = "To run in the background, use --detach"
 _PROPERTIES: Final = "Put client properties into a file, and give it with --client-config FILE"

@@ -22,7 +22,7 @@ from raftlog.base.system.pipes import discard, outlive_readers
 from raftlog.base.system.terminal import prepare_output
 from raftlog.base.text.names import nearest
 from raftlog.base.text.passwords import without_passwords
-from raftlog.clients.client.errors import ClientError, reason_of
+from raftlog.clients.connection.errors import ClientError, reason_of
 
 from .common_options import add_common_options
 from .exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE, exit_status

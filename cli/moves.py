@@ -16,8 +16,8 @@ import typer
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import counted, size_text
-from raftlog.clients.client.errors import ClientError, Interrupted
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.errors import ClientError, Interrupted
+from raftlog.clients.connection.progress import OnProgress, Progress
 
 from .command import CommandSession
 from .outcomes import Outcome, of_partition, report

@@ -7,9 +7,9 @@ from typing import Annotated, Any
 
 import typer
 
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.pairs import parse_pair as parse_pair
-from raftlog.clients.client.pairs import parse_pairs as parse_pairs
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.pairs import parse_pair as parse_pair
+from raftlog.clients.connection.pairs import parse_pairs as parse_pairs
 
 from .completion import complete_group, complete_topic
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.arguments import about as about
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .command import CommandSession
 from .exits import exit_status

@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Container, Iterable
 from typing import Any, Final
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .hints import DETACH
 

@@ -10,9 +10,9 @@ from contextlib import ExitStack, closing
 from typing import Any, Final
 
 from raftlog.base.text.display import counted
+from raftlog.pipelines.job_state.problems import Problem
 from raftlog.pipelines.jobs.runtime.logged import WarningLog
 from raftlog.pipelines.jobs.runtime.work import OnReport, Task, WorkReport
-from raftlog.pipelines.pipeline.problems import Problem
 
 from .command import CommandSession
 from .exits import EXIT_FAILED, EXIT_OK

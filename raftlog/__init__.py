@@ -36,13 +36,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from raftlog.api import Admin as Admin
-    from raftlog.clients.client.errors import AlreadyExists as AlreadyExists
-    from raftlog.clients.client.errors import ClientError as ClientError
-    from raftlog.clients.client.errors import InvalidArgument as InvalidArgument
-    from raftlog.clients.client.errors import NotAuthorized as NotAuthorized
-    from raftlog.clients.client.errors import NotFound as NotFound
-    from raftlog.clients.client.errors import Refused as Refused
-    from raftlog.clients.client.errors import Unreachable as Unreachable
+    from raftlog.clients.connection.errors import AlreadyExists as AlreadyExists
+    from raftlog.clients.connection.errors import ClientError as ClientError
+    from raftlog.clients.connection.errors import InvalidArgument as InvalidArgument
+    from raftlog.clients.connection.errors import NotAuthorized as NotAuthorized
+    from raftlog.clients.connection.errors import NotFound as NotFound
+    from raftlog.clients.connection.errors import Refused as Refused
+    from raftlog.clients.connection.errors import Unreachable as Unreachable
     from raftlog.clients.records.record import JobRecord as JobRecord
     from raftlog.clients.records.record import Record as Record
     from raftlog.clients.records.record_file import RecordFile as RecordFile
@@ -71,7 +71,7 @@ _MODULES: Final = {
     "Retry": "pipelines.workers.delays",
     "awork": "pipelines.workers.api",
     "work": "pipelines.workers.api",
-    **dict.fromkeys(_ERRORS, "clients.client.errors"),
+    **dict.fromkeys(_ERRORS, "clients.connection.errors"),
     **dict.fromkeys(("read", "write"), "pipelines.tables.api"),
 }
 

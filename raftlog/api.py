@@ -31,13 +31,13 @@ from raftlog.clients.admin.transactions import TransactionAdmin
 from raftlog.clients.admin.users import UserAdmin
 from raftlog.clients.records.admin import RecordAdmin
 from raftlog.clients.records.dead_letters.admin import DeadLetterAdmin
-from raftlog.pipelines.pipeline.partitions import PartitionAdmin
+from raftlog.pipelines.job_state.partitions import PartitionAdmin
 
 if TYPE_CHECKING:
     from raftlog.ops.doctor.findings import Diagnosis
     from raftlog.ops.doctor.group_progress import GroupProgress
-    from raftlog.pipelines.pipeline.control import JobControl
-    from raftlog.pipelines.pipeline.reports import JobStatus
+    from raftlog.pipelines.job_state.control import JobControl
+    from raftlog.pipelines.job_state.reports import JobStatus
 
 
 class Admin(
@@ -90,7 +90,7 @@ class Admin(
         The result has only the jobs whose topics the user may describe. A job whose report can't be
         read is `dead`, and its `last_error` says why.
         """
-        from raftlog.pipelines.pipeline.assessment import list_jobs
+        from raftlog.pipelines.job_state.assessment import list_jobs
 
         return list_jobs(self._brokers)
 
@@ -126,7 +126,7 @@ class Admin(
             InvalidArgument: The job does not show such a loss or change, or can't repair.
             ClientError: As for `pause_job`.
         """
-        from raftlog.pipelines.pipeline.control import ids_to_accept
+        from raftlog.pipelines.job_state.control import ids_to_accept
 
         control = self._control(name)
         control.wait_for_start()
@@ -144,8 +144,8 @@ class Admin(
         return self._control(name).restart()
 
     def _control(self, job: str | JobStatus) -> JobControl:
-        from raftlog.pipelines.pipeline.control import JobControl
-        from raftlog.pipelines.pipeline.reports import JobStatus
+        from raftlog.pipelines.job_state.control import JobControl
+        from raftlog.pipelines.job_state.reports import JobStatus
 
         name = job.name if isinstance(job, JobStatus) else one_name(job, "name")
         return JobControl(self._brokers, name)
@@ -171,7 +171,7 @@ class Admin(
         )
 
     def _delete_group(self, group: str) -> None:
-        from raftlog.pipelines.pipeline.group_deletion import delete_guarded
+        from raftlog.pipelines.job_state.group_deletion import delete_guarded
 
         delete_guarded(self._brokers, group)
 

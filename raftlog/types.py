@@ -46,7 +46,7 @@ from raftlog.clients.admin.topics import (
     TopicSummary,
 )
 from raftlog.clients.admin.users import Credential, User
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.progress import OnProgress, Progress
 from raftlog.clients.records.admin import Produced
 from raftlog.clients.records.dead_letters.admin import Retried
 from raftlog.clients.records.record import ConsumedRecord, Content, JobRecord, Record, Structured
@@ -55,10 +55,10 @@ from raftlog.clients.records.record_reader.iterator import RecordIterator
 from raftlog.ops.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
 from raftlog.ops.doctor.group_progress import GroupProgress, LagReason
 from raftlog.ops.doctor.pace import Pace
-from raftlog.pipelines.pipeline.kinds import JobKind
-from raftlog.pipelines.pipeline.links import Destination, Difference, Link
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobState, JobStatus
+from raftlog.pipelines.job_state.kinds import JobKind
+from raftlog.pipelines.job_state.links import Destination, Difference, Link
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobState, JobStatus
 
 __all__ = [
     "Acl",

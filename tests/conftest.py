@@ -207,7 +207,7 @@ def stop_kafka_python() -> None:
 @pytest.fixture(scope="session", autouse=True)
 def no_wait_for_other_writers() -> Iterator[None]:
     """Let `add_partitions` return at once. The writers in this process need no time to follow."""
-    with mock.patch("raftlog.clients.client.topic_changes.FOLLOWED_S", 0):
+    with mock.patch("raftlog.clients.connection.topic_changes.FOLLOWED_S", 0):
         yield
 
 

@@ -15,8 +15,8 @@ from raftlog.base.text.display import counted
 from raftlog.base.text.passwords import without_login
 from raftlog.clients.admin.queries.configs import value_of
 from raftlog.clients.admin.queries.partitions import is_pattern
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.pairs import parse_pairs
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.pairs import parse_pairs
 from raftlog.clients.records.captured.values import Format
 from raftlog.pipelines.jobs.capture.options import (
     NOT_IN_TOPICS,

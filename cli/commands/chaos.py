@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from raftlog.base.extras import needed_for
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ..common_options import CLUSTER_OPTIONS, given_to, ignores
 from ..exits import EXIT_FAILED, EXIT_OK

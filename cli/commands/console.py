@@ -13,7 +13,7 @@ import typer
 
 from raftlog.base.extras import needed_for, require
 from raftlog.base.system import sockets
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.up.lazy_console import KEY_PARAMETER, KEY_VARIABLE, PORT_DEFAULT
 
 from ..command import CommandSession, command

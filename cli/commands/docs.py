@@ -15,7 +15,7 @@ import typer
 
 import raftlog
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from ..command import CommandSession, command
 from ..terminal.output import print_json, print_list, print_text, terminal_width

@@ -12,7 +12,7 @@ import typer
 
 from raftlog.base.text.display import counted
 from raftlog.base.text.pasting import is_to_paste, lines_of
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.ops.doctor.diagnosis import check_names, diagnose_cluster, diagnose_directory
 from raftlog.ops.doctor.findings import Diagnosis, Finding, Level
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from raftlog.base.extras import needed_for, require
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.pipelines.jobs.runtime.job_file import NAME
 from raftlog.pipelines.jobs.runtime.work import OnReport, Service, Task, Work, work_id_of
 

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from raftlog.clients.client.errors import file_errors
+from raftlog.clients.connection.errors import file_errors
 from raftlog.ops.local.monitoring.grafana import dashboard_json
 from raftlog.ops.local.monitoring.prometheus import DOCTOR_PORT
 

@@ -17,12 +17,12 @@ from raftlog.base.text.numbers import parse_size
 from raftlog.clients.admin.checked_calls import seconds_of
 from raftlog.clients.admin.queries.configs import value_of
 from raftlog.clients.admin.queries.partitions import is_pattern
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.default_cluster import choose_cluster
-from raftlog.clients.client.errors import InvalidArgument, as_invalid_argument
-from raftlog.clients.client.pairs import parse_pairs
-from raftlog.clients.client.profiles import read_profiles
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.default_cluster import choose_cluster
+from raftlog.clients.connection.errors import InvalidArgument, as_invalid_argument
+from raftlog.clients.connection.pairs import parse_pairs
+from raftlog.clients.connection.profiles import read_profiles
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.mirror.options import INTERVAL_S_DEFAULT, MirrorOptions
 from raftlog.pipelines.jobs.runtime.work import (
     Decisions,

@@ -11,8 +11,8 @@ from raftlog.base.text.display import iso_time
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.offsets import FoundOffset, OffsetAdmin, OffsetRange
 from raftlog.clients.admin.queries.offsets import SPECIAL_TIMES
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.time_arguments import parse_timestamp
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.time_arguments import parse_timestamp
 
 from ..command import CommandSession, command
 from ..options import PartitionArguments

@@ -7,8 +7,8 @@ from typing import Annotated, Any
 import typer
 
 from raftlog.base.text.passwords import without_passwords
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.profiles import Profile, Profiles, read_profiles, write_profiles
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.profiles import Profile, Profiles, read_profiles, write_profiles
 
 from ..command import CommandSession, command
 from ..terminal.output import print_json, print_list, print_text

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from raftlog.base.extras import needed_for, require
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.registry.embedded import HOST, PORT_DEFAULT, serving_for
 
 from ..command import CommandSession, command

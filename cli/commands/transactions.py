@@ -15,8 +15,8 @@ from raftlog.clients.admin.queries.names import kafka_names
 from raftlog.clients.admin.queries.partitions import grouped, parse_partition, partitions_text
 from raftlog.clients.admin.queries.transactions import OpenTransaction, TransactionDescription
 from raftlog.clients.admin.transactions import HANGING_AFTER, STATES, TransactionAdmin
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.time_arguments import parse_duration
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.time_arguments import parse_duration
 
 from ..command import CommandSession, command
 from ..completion import complete_transaction

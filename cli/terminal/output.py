@@ -16,8 +16,8 @@ from raftlog.base.system.terminal import open_terminal, piped_answer
 from raftlog.base.text.display import printable
 from raftlog.base.text.passwords import without_passwords
 from raftlog.base.text.pasting import lines_of, tidied
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.progress import Status
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.progress import Status
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -8,16 +8,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.outages import is_outage
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.outages import is_outage
 
 from .output import print_text, print_warning
 from .readers import only_printing
 
 if TYPE_CHECKING:
     from raftlog.clients.admin.evidence import Evidence
-    from raftlog.clients.client.brokers import Brokers
-    from raftlog.clients.client.session import Session
+    from raftlog.clients.connection.brokers import Brokers
+    from raftlog.clients.connection.session import Session
 
 PAUSE_S: Final = 1.0
 CLEAR_SCREEN: Final = "\x1b[2J\x1b[H"

@@ -1,6 +1,6 @@
 """Clients of any Kafka cluster, each usable from Python. They import base/ and node/.
 
-Start with client/session.py for a connection's settings, or with admin/topics.py for one operation.
+Start with connection/session.py for the settings, or with admin/topics.py for one operation.
 Each package imports only from those below it in this list.
 
 records/      produces and consumes records; codecs for Avro, Protobuf and JSON Schema
@@ -8,5 +8,5 @@ records/      produces and consumes records; codecs for Avro, Protobuf and JSON 
 registry/     the schema registry, which stores its schemas in the topic `_schemas`
 admin/        the admin operations: topics, configs, groups, ACLs, reassignments
 children/     starts and restarts child processes, for `raftlog up` and the runners of jobs
-client/       connections and logins to any Kafka cluster; finds leaders and coordinators
+connection/   connections and logins to any Kafka cluster; finds leaders and coordinators
 """

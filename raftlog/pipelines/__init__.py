@@ -6,5 +6,5 @@ Each package imports only from those below it in this list.
 jobs/         sinks, mirrors, captures, queries and HTTP inputs, and their runtime
 tables/       topics as Arrow tables: `read`, `write`, SQL and files
 workers/      `work`, which runs a function for each record
-pipeline/     what a cluster stores about its jobs, and which job owns a topic or a group
+job_state/    what a cluster stores about its jobs, and which job owns a topic or a group
 """

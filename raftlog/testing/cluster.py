@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, Unpack
 from raftlog.base.config.types import text_of
 from raftlog.base.ids import NO_NODE, NodeId, Offset, TopicPartition, format_uuid
 from raftlog.base.system import descriptors
-from raftlog.clients.client.default_cluster import kit_servers
-from raftlog.clients.client.topic_changes import TopicChanges
+from raftlog.clients.connection.default_cluster import kit_servers
+from raftlog.clients.connection.topic_changes import TopicChanges
 from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.node.server.node import Node
 from raftlog.node.storage.disk.files import OsFiles

@@ -71,7 +71,7 @@ def raftlog_default_cluster(raftlog_cluster: Cluster) -> Iterator[Cluster]:
     `until_empty`, they raise the error of a handler that keeps failing.
     """
     from raftlog.clients.admin.connected import redirect_default_clients
-    from raftlog.clients.client import default_cluster
+    from raftlog.clients.connection import default_cluster
     from raftlog.pipelines.workers.delays import SKIP_VARIABLE
 
     try:

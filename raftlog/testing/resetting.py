@@ -26,7 +26,7 @@ from raftlog.base.ids import (
     TRANSACTION_STATE_TOPIC,
     ProducerId,
 )
-from raftlog.clients.client.topic_changes import TopicChanges
+from raftlog.clients.connection.topic_changes import TopicChanges
 from raftlog.node.controller.decisions import Decide
 from raftlog.node.core.coordinators.transactions.transaction import Producer, State
 from raftlog.node.core.decision import Decision

@@ -35,7 +35,7 @@ from raftlog.base.ids import GROUP_METADATA_TOPIC, TRANSACTION_STATE_TOPIC
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.system import descriptors
 from raftlog.clients.children.processes import stop_processes
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.controller.leadership import STABLE_MS
 
 PREFERRED: Final = 0

@@ -10,8 +10,8 @@ from clusters.local_cluster import METADATA, POLL_S, LocalCluster, Node, NodeEnd
 
 from raftlog.base.ids import GROUP_METADATA_TOPIC
 from raftlog.base.protocol.apis import ApiKey
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import WireClient
 
 TIMEOUT_S: Final = 300.0
 # A pause is this many times as long as the CPU time of the question before it.

@@ -21,7 +21,7 @@ from benchmarks.aged_probes import TIMEOUT_S, Probe
 from benchmarks.cluster import measure_and_print
 from benchmarks.measures import Measure
 from raftlog import Admin
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 
 def start_s(cluster: LocalCluster) -> float:

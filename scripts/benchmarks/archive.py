@@ -22,7 +22,7 @@ from benchmarks.archive_starts import replace_broker, start_and_memory
 from benchmarks.archive_traffic import latency, upload_and_read
 from benchmarks.cluster import print_measures
 from benchmarks.measures import Measure
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 # Uploads are what the reads read, so one function measures both.
 PARTS: Final[Mapping[str, Callable[[Plan], None]]] = {

@@ -24,7 +24,7 @@ from benchmarks.holds import LOGGED_MS_MIN, Holds
 from benchmarks.load import error_at, produce_frame
 from benchmarks.measures import Measure
 from raftlog.base.protocol.batches import Record, encode_batch
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.files.node_files import DATA_DIRECTORY
 
 RECORD_BYTES: Final = 1000

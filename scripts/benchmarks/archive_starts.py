@@ -18,7 +18,7 @@ from benchmarks.measures import MEBIBYTE
 from benchmarks.shared import pids_of
 from raftlog.base.ids import REMOTE_METADATA_TOPIC, parse_uuid
 from raftlog.base.protocol.batches import Record, encode_batch
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.core.archive import records
 from raftlog.node.core.archive.catalog import SNAPSHOT_FILE, SNAPSHOT_KEY
 from raftlog.node.core.archive.segments import ArchiveName, RemoteSegment, SegmentState

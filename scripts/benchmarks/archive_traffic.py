@@ -40,7 +40,7 @@ from benchmarks.load import Target, drive
 from benchmarks.measures import MEBIBYTE
 from benchmarks.reading import FETCH_BYTES, connect, fetch, fetch_frame
 from benchmarks.shared import pids_of
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.files.node_files import DATA_DIRECTORY, edit_properties
 from raftlog.ops.local.ports import free_ports
 

@@ -45,7 +45,7 @@ from benchmarks.security import logins, tls
 from benchmarks.shared import stop_shared
 from benchmarks.sharing import sharing
 from benchmarks.transactions import many_ids, transactions
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 # Workloads run in this order, so that those with the same clusters follow each other.
 WORKLOADS: Final[dict[str, Workload]] = {

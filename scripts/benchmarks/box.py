@@ -27,8 +27,8 @@ from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.results import this_machine
 from raftlog import Admin
 from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import WireClient
 from raftlog.node.storage.journal.layout import FOLDER
 
 TOPIC: Final = "clicks"

@@ -36,7 +36,7 @@ from raftlog.base.ids import new_kafka_id
 from raftlog.base.system.processes import Process
 from raftlog.base.text.display import counted
 from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.files.durability import NEVER
 from raftlog.ops.local.nodes.new_node import prepare_node
 from raftlog.ops.local.ports import free_ports

@@ -18,8 +18,8 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from raftlog import Admin
 from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.base.protocol.messages import encode_request
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import WireClient, check
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import WireClient, check
 
 PRODUCE: Final = 0
 PRODUCE_VERSION: Final = 9  # Versions up to 12 name topics; later ones use ids.

@@ -46,7 +46,7 @@ from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.partitions import many_partitions, more_partitions
 from benchmarks.shared import pids_of, shared_clusters, stop_shared
 from raftlog.clients.children.processes import kill_processes
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.ports import free_ports
 
 AUTHORIZER: Final = {

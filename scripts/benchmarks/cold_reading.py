@@ -38,7 +38,7 @@ from benchmarks.shared import pids_of, shared_clusters
 from benchmarks.warming import JVM_LONG_S_MIN, warm_up
 from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.base.protocol.messages import encode_request
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 SIZE_VARIABLE: Final = "BENCH_COLD_MB"  # Replaces COLD_MB.
 COLD_MB: Final = 10_000

@@ -34,7 +34,7 @@ from benchmarks.continuous_setup import (
 )
 from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.shared import ONE_NODE
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 FEW_RECORDS: Final = 1000  # The cost of this backlog counts as that of the start.
 BACKLOG_RECORDS_PER_S: Final = 1000  # By their timestamps.

@@ -22,9 +22,9 @@ from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
 from benchmarks.measures import MEBIBYTE
 from raftlog.clients.admin.queries.groups import commits_of
 from raftlog.clients.children.processes import kill_processes, raftlog_command, start_process
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.query.options import group_of
 
 RAFTLOG: Final = "raftlog"

@@ -24,7 +24,7 @@ from benchmarks.simulated_brokers import Fleet, until
 from raftlog.base.errors import RaftlogError
 from raftlog.base.system.loops import new_fast_loop
 from raftlog.clients.children.processes import kill_processes, start_process
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.server.run import GC_THRESHOLDS
 from raftlog.ops.local.files.node_files import (
     DATA_DIRECTORY,

@@ -24,7 +24,7 @@ from benchmarks.measures import Measure
 from benchmarks.replication import BUSY_PARTITIONS, create_topics, small_writes
 from benchmarks.results import this_machine
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 TOPIC: Final = "single"
 FLUSH_MS: Final = 10

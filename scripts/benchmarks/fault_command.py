@@ -22,7 +22,7 @@ from clusters.separate_machines import (
 
 from benchmarks.fault_clients import PYTHON_CLIENTS, ROUND_PAUSE_S
 from benchmarks.fault_trial import IN_TRANSACTIONS, Fault, Outcome, measure, say
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 SYSTEMS: Final = {"raftlog": SeparateMachines, "kafka": SeparateKafkaMachines}
 LIBRARIES: Final = ("java", *PYTHON_CLIENTS)

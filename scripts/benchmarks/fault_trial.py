@@ -29,10 +29,10 @@ from raftlog.base.protocol.history import Kind
 from raftlog.clients.admin.queries.history import HistoryReader
 from raftlog.clients.admin.queries.quorum import describe_quorum
 from raftlog.clients.children.processes import kill_processes, start_process
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import WireClient
 from raftlog.ops.chaos.namespaces import address_of
 
 REPLICAS: Final = 3

@@ -34,8 +34,8 @@ from benchmarks.requests import TOPIC, Loaded, Shape, described, idempotent, ide
 from benchmarks.warming import LIMIT_VARIABLE
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import Record, encode_batch
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import WireClient, check
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import WireClient, check
 from raftlog.compile import CompileError
 from raftlog.ops.local.ports import HOST
 

@@ -39,9 +39,9 @@ from raftlog.clients.admin.queries.cluster import is_running
 from raftlog.clients.admin.queries.log_dirs import directories_of, move_to_directories
 from raftlog.clients.admin.queries.quorum import add_voter, remove_voter
 from raftlog.clients.children.processes import stop_processes
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.files.node_files import DATA_DIRECTORY, found_cluster_id, read_properties
 from raftlog.ops.local.ports import free_ports
 

@@ -22,7 +22,7 @@ from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.consumer_protocol import encode_assignment
 from raftlog.base.protocol.messages import Fields, decode_response, encode_request
 from raftlog.base.system import descriptors
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.wire import check
 
 TOPIC: Final = "joined"
 CONSUMERS: Final = 1000  # The topic has as many partitions.

@@ -17,7 +17,7 @@ from clusters.compiler import compiled
 from benchmarks.client import RECORD_BYTES, TIMEOUT_MS
 from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.base.protocol.messages import encode_request
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 PRODUCE: Final = 0
 VERSION: Final = 12  # The last one that names topics.

@@ -27,7 +27,7 @@ from benchmarks.measures import MEBIBYTE
 from benchmarks.memory_node import PORT_COUNT, Plan, Result
 from benchmarks.memory_rows import ROWS
 from raftlog.base.system import descriptors
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 LIMIT_MIB: Final = 256
 WORKING_TREE: Final = "tree"

@@ -24,8 +24,8 @@ from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.base.protocol.compression import Compression
 from raftlog.base.protocol.messages import encode_request
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import WireClient, check
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import WireClient, check
 
 # A client that gets nothing for so long has starved. It is librdkafka's socket.timeout.ms.
 PATIENCE_S: Final = 60

@@ -36,7 +36,7 @@ from benchmarks.memory_clients import (
 from benchmarks.memory_node import PARTITIONS, TOPIC, LimitedCluster, Plan, Result
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.clients.children.processes import stop_processes
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 BACKLOG_RECORDS: Final = 5  # In each partition: 50 MB in all.
 LONG_BACKLOG_RECORDS: Final = 30  # A single consumer needs more for a steady rate.

@@ -31,8 +31,8 @@ from benchmarks.mirror_setup import (
     running_site,
 )
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.fetcher import Fetcher
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 

@@ -24,10 +24,10 @@ from raftlog import Admin
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.clients.children.processes import kill_processes, raftlog_command, start_process
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.lookups import LATEST
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.lookups import LATEST
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.files.node_files import edit_properties, read_properties, write_properties
 from raftlog.ops.local.ports import free_ports
 

@@ -21,7 +21,7 @@ from clusters.local_cluster import LocalCluster, memory_bytes, wait_until
 
 from benchmarks.client import PRODUCE, PRODUCE_VERSION, TIMEOUT_MS, admin_of, one_record
 from benchmarks.measures import MEBIBYTE, Measure
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 DESCRIBE_TOPIC_PARTITIONS: Final = 75
 TOPIC: Final = "many"

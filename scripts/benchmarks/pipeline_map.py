@@ -20,11 +20,11 @@ from raftlog import Admin, Record
 from raftlog.base.ids import SINK_MARK, SQL_MARK, TopicPartition
 from raftlog.clients.admin.queries.groups import commit_offsets
 from raftlog.clients.children.processes import raftlog_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import StatusWriter
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import StatusWriter
 from raftlog.testing import Cluster
 
 TABLES = [f"shop.public.t{number}" for number in range(200)]

@@ -34,7 +34,7 @@ from benchmarks.postgres_setup import DATABASE, Program, Shop
 from benchmarks.postgres_view import beside_refresh
 from benchmarks.shared import ONE_NODE, SETTINGS
 from raftlog.clients.children.processes import raftlog_command
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 TOPIC: Final = f"{DATABASE}.public.orders"
 TRANSACTION_ROWS: Final = 1000

@@ -20,7 +20,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 
 from benchmarks.measures import MEBIBYTE
 from raftlog.clients.children.processes import kill_processes, raftlog_command, start_process
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 DATABASE: Final = "shop"
 POLL_S: Final = 0.02

@@ -17,7 +17,7 @@ from confluent_kafka import Consumer
 from benchmarks.measures import Measure
 from benchmarks.postgres_setup import DATABASE, Program, Shop
 from raftlog.clients.children.processes import raftlog_command
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 TOPIC: Final = f"{DATABASE}.public.orders"
 QUERY: Final = "select customer, sum(total) revenue from {} group by customer"

@@ -25,7 +25,7 @@ from clusters.local_cluster import Node, wait_until
 from raftlog_cli.terminal.output import print_table
 
 from benchmarks.requests import Client, Requests, batch_records, exchange
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 TREE: Final = Path(__file__).resolve().parents[2]
 # The harness is that of the tree that is measured, so it fits the package. Older commits have it

@@ -27,8 +27,8 @@ from raftlog.base.ids import TopicPartition, parse_uuid
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.base.protocol.control_records import encode_end_marker
-from raftlog.clients.client import lookups
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection import lookups
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.storage.side_files import checkpoints
 from raftlog.ops.local.files.node_files import DATA_DIRECTORY
 

@@ -37,7 +37,7 @@ from raftlog.base.protocol.batches import iterate_headers
 from raftlog.base.protocol.messages import decode_response, encode_request
 from raftlog.base.system.sockets import CAN_SEND_FILES
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 VERSION: Final = 11  # The last one that is not flexible.
 FETCH_BYTES: Final = 2**20

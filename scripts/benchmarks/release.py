@@ -35,7 +35,7 @@ from benchmarks.warming import LIMIT_VARIABLE
 from raftlog.base import compiled
 from raftlog.base.version import find_commit, release_text
 from raftlog.clients.children.processes import kill_processes
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.compile import CompileError
 
 SAVED: Final = Path("build/benchmarks.json")

@@ -19,8 +19,8 @@ from manual.markdown import between, joined
 from benchmarks.measures import Measure
 from benchmarks.release_loads import ROWS, VARIANT_ROWS
 from benchmarks.results import Result, load
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.files import replace_file
 
 KAFKA_FLUSHING: Final = f"{KafkaCluster.name}, flushing"
 NODES: Final = "nodes"

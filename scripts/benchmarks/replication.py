@@ -26,8 +26,8 @@ from benchmarks.shared import shared_clusters
 from benchmarks.warming import JVM_LONG_S_MIN, JVM_S_MIN
 from raftlog.base.config.node import RACK_AWARE_SELECTOR
 from raftlog.base.protocol.apis import ApiKey
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import check
 
 TOPIC: Final = "replicated"
 RECORDS_PER_S: Final = 1000

@@ -50,7 +50,7 @@ from benchmarks.warming import JVM_LONG_S_MIN, warm_up
 from raftlog.base.protocol.batches import CRC_START, Record, encode_batch
 from raftlog.base.protocol.checksum import crc32c
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.compile import CompileError
 
 TOPIC: Final = "small"

@@ -21,8 +21,8 @@ from clusters.local_cluster import LocalCluster
 
 from benchmarks.durable import NotDurable
 from benchmarks.measures import INDENT, Measure, number
-from raftlog.clients.client.errors import ClientError, file_error
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError, file_error
+from raftlog.clients.connection.files import replace_file
 
 RATIO_MIN: Final = 0.95  # Compared with another commit, a row below this has fallen back.
 MISSING: Final = "-"  # Stands for a figure that only raftlog has.

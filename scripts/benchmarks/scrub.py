@@ -20,9 +20,9 @@ from benchmarks.measures import MEBIBYTE, Measure
 from raftlog import Admin
 from raftlog.base.protocol.repair_requests import ScrubAction
 from raftlog.clients.admin.queries.scrubs import required_report, send_scrub
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 
 TOPIC: Final = "scrubbed"
 RECORD_BYTES: Final = 1000

@@ -32,8 +32,8 @@ from benchmarks.cluster import THROUGHPUT_RECORDS
 from benchmarks.comparing import Comparison, Kinds, in_turns, joined, timed, warm
 from benchmarks.measures import MEBIBYTE, Measure
 from benchmarks.shared import SECURE_LISTENER, pids_of, shared_clusters
-from raftlog.clients.client.login import ClientLogin
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.login import ClientLogin
+from raftlog.clients.connection.wire import WireClient
 from raftlog.ops.local.files.node_files import AUTHORITY_FILE, listeners_of
 from raftlog.ops.local.security.protection import MECHANISM
 

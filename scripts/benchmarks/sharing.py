@@ -31,9 +31,9 @@ from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.messages import decode_response, encode_request
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.queries.configs import Resource, alter_configs, parse_changes
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 
 SHAPES: Final = ((10, 1), (100, 10))  # Workers and partitions.
 BACKLOG: Final = 500_000  # Records that wait for the workers.

@@ -24,7 +24,7 @@ from raftlog.base.ids import NO_BROKER_EPOCH, TopicId
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import iterate_batches
 from raftlog.clients.admin.queries.quorum import METADATA_LOG
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.broker.cluster.controller_channel import ControllerChannel
 from raftlog.node.broker.cluster.lifecycle import BrokerLifecycle
 from raftlog.node.broker.cluster.metadata import MetadataFollower

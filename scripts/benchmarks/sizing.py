@@ -17,7 +17,7 @@ from benchmarks import sizing_page
 from benchmarks.sizing_fit import fit
 from benchmarks.sizing_formula import Measured, Workload
 from benchmarks.sizing_load import SizingCluster, compressed_share, measure
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 SAMPLE_S: Final = 2.5
 # The samples of each predicted workload. One long sample is worse, because a virtual machine's

@@ -38,7 +38,7 @@ from benchmarks.client import (
 )
 from benchmarks.sizing_formula import Measured, Needs, Workload
 from raftlog.base.protocol.messages import encode_request
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.ports import free_ports
 from raftlog.ops.local.security.authority import Authority
 

@@ -20,7 +20,7 @@ from benchmarks.holds import LOGGED_MS_MIN
 from benchmarks.sweep_node import Cost, Size, SweptNode, swept_node
 from raftlog.base.protocol.apis import api_name
 from raftlog.base.system import descriptors
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 HOLD_MS_MAX: Final = 25
 GROWTH_MAX: Final = 12  # Of the cost, at ten times the size.

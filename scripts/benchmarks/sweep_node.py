@@ -18,8 +18,8 @@ from raftlog.base.config.node import STANDARD_AUTHORIZER
 from raftlog.base.errors import ErrorCode
 from raftlog.base.protocol.apis import ApiKey, api_name
 from raftlog.base.protocol.messages import Fields
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import WireClient
 from raftlog.ops.local.ports import free_ports
 
 TIMEOUT_MS: Final = 600_000

@@ -34,7 +34,7 @@ from flights_demo import flights
 from raftlog_cli.terminal.output import print_table
 
 import raftlog
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.embedded import EmbeddedRegistry
 
 PARTITIONS: Final = 6

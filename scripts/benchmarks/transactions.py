@@ -21,7 +21,7 @@ from benchmarks.comparing import ROUND_S, Comparison, Kinds, in_turns, joined, r
 from benchmarks.measures import Measure
 from benchmarks.shared import ONE_NODE, shared_clusters
 from raftlog.base.protocol.messages import encode_request
-from raftlog.clients.client.wire import WireClient, check
+from raftlog.clients.connection.wire import WireClient, check
 
 TOPIC: Final = "transactions"
 TRANSACTION_S: Final = 0.1

@@ -15,7 +15,7 @@ from raftlog.base import compiled
 from raftlog.base.protocol import record_fields
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import Record, encode_batch
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.wire import check
 
 TOPIC: Final = "orders"
 WRITES: Final = 100

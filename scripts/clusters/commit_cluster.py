@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import ClassVar, Final
 
 from clusters.local_cluster import LocalCluster, Node
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 TREE: Final = Path(__file__).resolve().parents[2]
 

@@ -10,7 +10,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 
 class NoCompiler(ClientError):

@@ -17,7 +17,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from clusters.compiler import compiled
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 SIZE: Final = "4G"  # The image is sparse.
 SECTOR_BYTES: Final = 512

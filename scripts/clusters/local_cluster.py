@@ -31,9 +31,9 @@ from raftlog.clients.children.processes import (
     start_process,
     stop_processes,
 )
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.login import ClientLogin
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.login import ClientLogin
+from raftlog.clients.connection.wire import WireClient
 from raftlog.ops.local.files.node_files import (
     CONFIG_FILE,
     DATA_DIRECTORY,

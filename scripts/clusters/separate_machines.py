@@ -13,8 +13,8 @@ from clusters.commit_cluster import CommitCluster
 from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import REQUEST_TIMEOUT_S, LocalCluster, Node
 from raftlog.clients.children.processes import kill_processes, raftlog_command
-from raftlog.clients.client.login import ClientLogin
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.login import ClientLogin
+from raftlog.clients.connection.wire import WireClient
 from raftlog.ops.chaos.links import KINDS, REPLICATION
 from raftlog.ops.chaos.namespaces import Namespaces, address_of
 from raftlog.ops.local.files.durability import with_durability

@@ -16,7 +16,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, TopicPar
 from flights_demo import flights
 from raftlog.base.system.processes import Process, terminate
 from raftlog.clients.children.processes import raftlog_command, start_process
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 TARGET: Final = "delays"
 QUERY: Final = (

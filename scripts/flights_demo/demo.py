@@ -35,7 +35,7 @@ from raftlog_cli.terminal.output import print_table
 
 from flights_demo import delays, flights, live
 from raftlog.base.system.processes import Process
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.sql.engine import query
 

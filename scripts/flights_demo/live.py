@@ -13,7 +13,7 @@ from confluent_kafka import Consumer, Producer
 
 from flights_demo import delays, flights
 from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.ports import free_ports
 
 FLIGHTS_PER_S: Final = 10

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from manual.markdown import table
 from raftlog.ops.doctor.checks import CHECKS
-from raftlog.pipelines.pipeline.problems import CAUSES, Form
+from raftlog.pipelines.job_state.problems import CAUSES, Form
 
 
 def causes() -> str:

@@ -16,7 +16,7 @@ from typing import Final
 from clusters.local_cluster import HOST, LocalCluster, Node
 
 from raftlog.clients.children.processes import raftlog_command
-from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.connection.login import ClientLogin
 from raftlog.ops.local.files.node_files import (
     AUTHORITY_FILE,
     DATA_DIRECTORY,

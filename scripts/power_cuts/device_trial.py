@@ -27,7 +27,7 @@ from raftlog.clients.children.processes import (
     start_process,
     stop_processes,
 )
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.wire import WireClient
 from raftlog.ops.local.ports import free_ports
 from raftlog.ops.local.up.supervisor import last_line_of
 from tests.waiting import WAIT_S, eventually

@@ -13,7 +13,7 @@ import pytest
 ASK = f"{shlex.quote(sys.executable)} -c " + shlex.quote(
     """
 import sys
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog_cli.terminal.output import confirm, offer_to_stop
 try:
     ask = offer_to_stop if "--harmless" in sys.argv else confirm

@@ -14,7 +14,7 @@ from raftlog_cli.commands.records.printer import coloured_json
 from raftlog_cli.terminal.output import print_error, print_pairs, print_table
 
 from raftlog.base.text import exact_json, patterns
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.record_reader.filters import compile_filter
 from raftlog.clients.records.text.csv_output import cell
 from raftlog.clients.records.text.input_formats import records_of_lines

@@ -7,7 +7,7 @@ from raftlog_cli.commands.docs import MANUAL, docs
 from raftlog_cli.terminal import markdown
 from rich.console import Console
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from tests.in_process import run_here
 
 TABLE = (

@@ -8,7 +8,7 @@ import pytest
 from raftlog_cli.main import run
 from raftlog_cli.terminal.output import print_error
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.up.last_start import FILE, read_last_start
 
 NESTED = b'{"x":' + b"[" * 100_000

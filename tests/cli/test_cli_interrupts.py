@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from raftlog_cli.terminal.signals import noting_signals
 
-from raftlog.clients.client.interrupts import Interrupts
+from raftlog.clients.connection.interrupts import Interrupts
 from raftlog.ops.local.ports import free_ports
 from tests.waiting import WAIT_S
 
@@ -156,7 +156,7 @@ def test_up_does_not_lose_a_signal_while_it_is_loading(tmp_path: Path) -> None:
 
 FORKING = """
 import os, signal
-from raftlog.clients.client.interrupts import Interrupts
+from raftlog.clients.connection.interrupts import Interrupts
 with Interrupts(), Interrupts():
     if not os.fork():
         signal.raise_signal(signal.SIGTERM)

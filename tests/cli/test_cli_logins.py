@@ -11,7 +11,7 @@ import pytest
 from raftlog import Admin, InvalidArgument
 from raftlog.base.text.properties import parse_conf
 from raftlog.clients.admin import users
-from raftlog.clients.client.errors import NoAnswer
+from raftlog.clients.connection.errors import NoAnswer
 from raftlog.ops.local.security.authority import Authority
 from raftlog.ops.local.security.login_files import _trust_of_librdkafka
 from raftlog.ops.local.security.protection import trusting

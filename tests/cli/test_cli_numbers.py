@@ -11,7 +11,7 @@ from raftlog_cli.main import make_app, run
 from raftlog_cli.numbers import BITS, NUMBER_TYPES, parse_seconds
 
 from raftlog.clients.admin.queries.configs import parse_change
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 
 def test_seconds() -> None:

@@ -35,8 +35,8 @@ from raftlog.clients.admin.queries.partitions import (
     parse_choice,
     parse_numbers,
 )
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.time_arguments import parse_duration, parse_timestamp
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.time_arguments import parse_duration, parse_timestamp
 
 METADATA = 3
 

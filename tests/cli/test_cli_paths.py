@@ -14,7 +14,7 @@ import typer
 from raftlog_cli.main import make_app, run
 
 from raftlog.base.system.shells import PosixShell, PowerShell
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.text.input import opened
 from tests.in_process import run_here
 

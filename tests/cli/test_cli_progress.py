@@ -8,7 +8,7 @@ import io
 from raftlog_cli.command import CommandSession
 from raftlog_cli.moves import showing_progress
 
-from raftlog.clients.client.progress import Progress
+from raftlog.clients.connection.progress import Progress
 
 
 def test_a_request_to_the_user_reaches_a_pipe_while_the_command_waits() -> None:

@@ -14,8 +14,8 @@ from raftlog.clients.admin.config_losses import record_losses
 from raftlog.clients.admin.queries.configs import parse_changes, parse_resource
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.retention import DAY_MS, Limits
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 

@@ -11,7 +11,7 @@ from raftlog_cli.commands.security.users import read_password
 
 from raftlog.base.text.jaas import parse_jaas
 from raftlog.base.text.properties import parse_properties
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.security.client_files import FileLogin, client_file_text
 
 

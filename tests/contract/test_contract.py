@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from clusters.postgres_server import VERSIONS, PostgresServer, installations
 
-from raftlog.pipelines.pipeline.positions import Continue
+from raftlog.pipelines.job_state.positions import Continue
 from tests.pipelines.jobs.capture.fixtures import installed
 
 from . import events, rule
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.failover
 
 type Failures = Callable[..., dict[str, Exception]]
 
-NO_POSITION_CHECK = Bug("raftlog.pipelines.pipeline.positions:check", Continue())
+NO_POSITION_CHECK = Bug("raftlog.pipelines.job_state.positions:check", Continue())
 
 
 def marks_of(event: str, row: str) -> list[pytest.MarkDecorator]:
@@ -101,7 +101,7 @@ def test_the_table_has_each_reader() -> None:
         (
             "overtaken",
             "delta_append",
-            Bug("raftlog.pipelines.pipeline.gaps:note_gap"),
+            Bug("raftlog.pipelines.job_state.gaps:note_gap"),
             "doctor is silent",
         ),
         (

@@ -16,7 +16,7 @@ from benchmarks.sizing_fit import fit
 from benchmarks.sizing_formula import Costs, Measured, Workload, counts, needs
 from raftlog_cli.commands.docs import read_page
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from tests.manual_pages import blocks
 
 PAGE = read_page("sizing")

@@ -21,7 +21,7 @@ from raftlog.base import extras
 from raftlog.base.errors import ConfigError
 from raftlog.base.extras import needed_for
 from raftlog.base.version import VERSION
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.librdkafka_producer.producers import open_producer
 
 ROOT = Path(__file__).parents[2]

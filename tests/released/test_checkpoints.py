@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.checkpoints import (
     Checkpoint,
     Heartbeat,

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import (
     ColumnDefinition,
     Snapshot,

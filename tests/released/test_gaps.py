@@ -3,10 +3,10 @@
 from pathlib import Path
 
 from raftlog import Admin, Record
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.gaps import clear_gap, read_gaps
-from raftlog.pipelines.pipeline.own_topics import ensure_topic
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.gaps import clear_gap, read_gaps
+from raftlog.pipelines.job_state.own_topics import ensure_topic
 from raftlog.testing import Cluster
 from raftlog.types import Link
 

@@ -7,12 +7,11 @@ from pathlib import Path
 
 from raftlog.base.lateness import Delay, Look, Span
 from raftlog.base.protocol.batches import Record
-from raftlog.pipelines.jobs.runtime.work import work_id_of
-from raftlog.pipelines.pipeline.bad_records import BadTable, Mark, table_id_of
-from raftlog.pipelines.pipeline.dismissals import _marks_in
-from raftlog.pipelines.pipeline.open_gaps import as_gap, gaps_in, lacking_gaps, mark_of
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import (
+from raftlog.pipelines.job_state.bad_records import BadTable, Mark, table_id_of
+from raftlog.pipelines.job_state.dismissals import _marks_in
+from raftlog.pipelines.job_state.open_gaps import as_gap, gaps_in, lacking_gaps, mark_of
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import (
     Checkpoint,
     JobStatus,
     Refill,
@@ -21,9 +20,10 @@ from raftlog.pipelines.pipeline.reports import (
     Throttle,
     Wait,
 )
-from raftlog.pipelines.pipeline.requests import request_in
-from raftlog.pipelines.pipeline.status import KEY, decode
-from raftlog.pipelines.pipeline.traffic import LastRefusal, Traffic
+from raftlog.pipelines.job_state.requests import request_in
+from raftlog.pipelines.job_state.status import KEY, decode
+from raftlog.pipelines.job_state.traffic import LastRefusal, Traffic
+from raftlog.pipelines.jobs.runtime.work import work_id_of
 
 SAMPLES = Path(__file__).with_name("job-status-1")
 MARK = Mark("0123456789abcdef", {0: 6}, 2)

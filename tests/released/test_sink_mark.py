@@ -5,8 +5,8 @@ import time
 from raftlog import Admin, Record
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.groups import Commit, commit_offsets, is_copy
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.testing import Cluster
 
 SAMPLE = 'raftlog sink {"table":"0badcafe","caught_up_ms":%d}'

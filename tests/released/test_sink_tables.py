@@ -30,7 +30,7 @@ import pyarrow as pa
 import pytest
 from pyiceberg.catalog.sql import SqlCatalog
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.codec import Schema
 from raftlog.pipelines.jobs.sink.postgres.store import Database, PostgresStore
 from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore

@@ -21,8 +21,8 @@ from raftlog_cli.main import make_app
 import raftlog.testing
 import raftlog.types
 from raftlog.base.config import client_metrics, group, ignored, node, topic
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.jobs.sink.stores.store import TOPIC_ID
-from raftlog.pipelines.pipeline.problems import Cause
 from raftlog.pipelines.tables.columns import OF_RECORD, TOPIC_PARTITION
 from raftlog.testing import plugin
 

@@ -15,7 +15,7 @@ from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import LocalCluster
 from manual import pages
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 KINDS = (LocalCluster, KafkaCluster)
 

@@ -10,7 +10,7 @@ from benchmarks.machines_faults import CONTROLS, ONE_MACHINE
 from clusters.imitated_device import Counters
 from clusters.separate_machines import NODE_IDS, Traffic
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from raftlog.base.errors import ObjectDamaged, StoreError
 from raftlog.base.protocol.archive_report import UNEXPECTED
 from raftlog.base.protocol.messages import ApiKey
 from raftlog.base.slices import at_once
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.node.broker.archive import snapshots, unexpected
 from raftlog.node.broker.archive.report import report
 from raftlog.node.core.archive import state

@@ -20,7 +20,7 @@ from raftlog.base.protocol.batches import iterate_headers
 from raftlog.base.protocol.messages import ApiKey
 from raftlog.base.slices import at_once
 from raftlog.base.text.display import iso_time
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.node.broker.archive import cuts as cuts_module
 from raftlog.node.broker.archive.report import report
 from raftlog.node.core.archive.backups import BACKUPS

@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NoLocalCluster, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NoLocalCluster, Unreachable
 
 from ...command import CommandSession, command
 from ...options import SetOption, parse_pairs

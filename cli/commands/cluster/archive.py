@@ -7,8 +7,8 @@ from typing import Annotated, Final
 import typer
 
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.progress import Progress
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.progress import Progress
 
 from ...command import CommandSession, command
 from ...options import YesOption

@@ -9,7 +9,7 @@ import typer
 from raftlog.clients.admin.cluster import Broker, ClusterAdmin
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.cluster import check_stopped
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 
 from ...command import CommandSession, command
 from ...completion import complete_broker

@@ -14,8 +14,8 @@ from raftlog.clients.admin.moves.results import MovePlan
 from raftlog.clients.admin.moves.survey import survey
 from raftlog.clients.admin.moving import MoveAdmin
 from raftlog.clients.admin.queries.throttles import THROTTLE_DEFAULT
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...completion import complete_broker

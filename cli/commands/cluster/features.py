@@ -16,8 +16,8 @@ from raftlog.clients.admin.queries.features import (
     list_features,
     update_features,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
 
 from ...command import CommandSession, command, make_session
 from ...common_options import given_to

@@ -12,8 +12,8 @@ from raftlog.base.text.display import iso_time, size_text
 from raftlog.clients.admin.cluster import ClusterAdmin
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.log_dirs import LogDirectory
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from ...command import CommandSession, command
 from ...completion import complete_broker

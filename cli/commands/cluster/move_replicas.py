@@ -9,7 +9,7 @@ import typer
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.moving import MoveAdmin
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from ...command import CommandSession, command
 from ...completion import complete_broker

@@ -11,7 +11,7 @@ from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.moves.results import MovePlan
 from raftlog.clients.admin.moving import MoveAdmin
 from raftlog.clients.admin.queries.throttles import THROTTLE_DEFAULT
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from ...command import CommandSession, command
 from ...moves import (

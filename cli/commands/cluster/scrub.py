@@ -11,7 +11,7 @@ from raftlog.base.text.display import counted, size_text
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.damage import DamageAdmin
 from raftlog.clients.admin.damage_results import BrokerScrub, Scrub
-from raftlog.clients.client.errors import Interrupted
+from raftlog.clients.connection.errors import Interrupted
 
 from ...command import CommandSession, command
 from ...completion import complete_topic

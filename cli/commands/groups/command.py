@@ -21,8 +21,8 @@ from raftlog.clients.admin.groups import STATES, TYPES, GroupAdmin
 from raftlog.clients.admin.queries.groups import SHARE
 from raftlog.clients.admin.queries.names import kafka_names
 from raftlog.clients.admin.queries.partitions import grouped, partitions_text
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
@@ -136,7 +136,7 @@ def describe(
 @command(app, "delete")
 def delete(session: CommandSession, names: GroupArguments, yes: YesOption = False) -> int:
     """Delete groups that have no members, and their committed offsets."""
-    from raftlog.pipelines.pipeline.group_deletion import GuardedGroupAdmin
+    from raftlog.pipelines.job_state.group_deletion import GuardedGroupAdmin
 
     confirm(f"Delete {', '.join(names)} with all committed offsets?", yes=yes)
     with connect(GuardedGroupAdmin, session) as admin:

@@ -11,7 +11,7 @@ import typer
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import counted, printable
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.records.dead_letters.admin import DeadLetterAdmin
 
 from ...command import CommandSession, command
@@ -120,7 +120,7 @@ def skip(
     Its worker makes it a dead letter, and continues with the next record. The workers can keep
     running. doctor prints this command for a partition that is held up.
     """
-    from raftlog.pipelines.pipeline.skips import (  # It loads the protocol.
+    from raftlog.pipelines.job_state.skips import (  # It loads the protocol.
         request_skip,
         wait_until_passed,
     )

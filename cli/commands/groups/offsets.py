@@ -15,8 +15,8 @@ from raftlog.clients.admin.groups import GroupAdmin, NoOffsets
 from raftlog.clients.admin.offset_files import read_offsets
 from raftlog.clients.admin.queries.groups import SHARE
 from raftlog.clients.admin.queries.partitions import partitions_text
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.time_arguments import parse_duration, parse_timestamp
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.time_arguments import parse_duration, parse_timestamp
 
 from ...command import CommandSession, command
 from ...options import GroupArgument, PartitionsOption, YesOption

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from raftlog.base.text.display import counted, printable
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 
 from ...command import CommandSession, command
 from ...options import YesOption

@@ -8,9 +8,9 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from raftlog.base.errors import RaftlogError
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.redaction import Redaction
 from raftlog.pipelines.jobs.runtime.rights import reporting_problems

@@ -18,12 +18,12 @@ from raftlog.base.system.signals import STOP_SIGNALS
 from raftlog.base.text.display import iso_time, size_text
 from raftlog.base.text.pasting import is_to_paste, lines_of, tidied
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.default_address import DefaultNode
-from raftlog.clients.client.default_cluster import UNNAMED
-from raftlog.pipelines.pipeline.links import label_of
-from raftlog.pipelines.pipeline.order import broken_first
-from raftlog.pipelines.pipeline.owners import Pipeline
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.default_address import DefaultNode
+from raftlog.clients.connection.default_cluster import UNNAMED
+from raftlog.pipelines.job_state.links import label_of
+from raftlog.pipelines.job_state.order import broken_first
+from raftlog.pipelines.job_state.owners import Pipeline
 
 from ...command import CommandSession, command, make_session
 from ...common_options import Given, given_to
@@ -69,7 +69,7 @@ def list_all(session: CommandSession) -> None:
     from raftlog.ops.doctor.checks.jobs import is_urgent
     from raftlog.ops.doctor.diagnosis import diagnose_workers
     from raftlog.ops.doctor.job_description import problems_of
-    from raftlog.pipelines.pipeline.assessment import jobs_in
+    from raftlog.pipelines.job_state.assessment import jobs_in
 
     with Brokers(session) as brokers, waiting("reading the reports of the jobs"):
         pipeline = Pipeline(brokers)

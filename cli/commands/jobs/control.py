@@ -8,11 +8,11 @@ from typing import Annotated
 import typer
 
 from raftlog.base.text.display import printable
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.questions import details_of
-from raftlog.pipelines.pipeline.reports import JobStatus, with_variable_names
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.questions import details_of
+from raftlog.pipelines.job_state.reports import JobStatus, with_variable_names
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED, EXIT_OK
@@ -31,7 +31,7 @@ def pause(session: CommandSession, name: NameArgument) -> int:
 
     The pause outlasts restarts, and holds for standbys. The job keeps its position.
     """
-    from raftlog.pipelines.pipeline.control import JobControl
+    from raftlog.pipelines.job_state.control import JobControl
 
     with Brokers(session) as brokers, waiting(f"waiting for job {name} to pause"):
         return _show(session, brokers, JobControl(brokers, name).pause())
@@ -57,7 +57,7 @@ def resume(
     It prints a loss or a change before it accepts that, and never accepts a later one. The exit
     status is 1 if the job stops again or fails.
     """
-    from raftlog.pipelines.pipeline.control import JobControl, ids_to_accept
+    from raftlog.pipelines.job_state.control import JobControl, ids_to_accept
 
     with Brokers(session) as brokers:
         with _waiting_for_start(name):
@@ -80,7 +80,7 @@ def restart(session: CommandSession, name: NameArgument) -> int:
 
     It continues at its position, and accepts no loss. The exit status is 1 if it stops or fails.
     """
-    from raftlog.pipelines.pipeline.control import JobControl
+    from raftlog.pipelines.job_state.control import JobControl
 
     with Brokers(session) as brokers, _waiting_for_start(name):
         return _show(session, brokers, JobControl(brokers, name).restart())
@@ -101,7 +101,7 @@ def refill(
     The old table is kept under another name. The new one has the old name, and gets the records
     that the topic still has. It asks first. The exit status is 1 if the job then stops or fails.
     """
-    from raftlog.pipelines.pipeline.control import JobControl
+    from raftlog.pipelines.job_state.control import JobControl
 
     say = print_warning if session.as_json else print_text
     with Brokers(session) as brokers:
@@ -140,7 +140,7 @@ def _show(
     session: CommandSession, brokers: Brokers, job: JobStatus, *, repair: bool = False
 ) -> int:
     from raftlog.ops.doctor.job_description import problems_of
-    from raftlog.pipelines.pipeline.control import has_failed, outcome_of
+    from raftlog.pipelines.job_state.control import has_failed, outcome_of
 
     problems = problems_of(Pipeline(brokers), job)
     if session.as_json:

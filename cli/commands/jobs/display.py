@@ -9,7 +9,7 @@ from typing import Any
 
 from raftlog.base.text.display import counted, duration_text, iso_time, size_text
 from raftlog.ops.doctor.findings import Finding
-from raftlog.pipelines.pipeline.reports import JobStatus, idle_since_ms
+from raftlog.pipelines.job_state.reports import JobStatus, idle_since_ms
 
 from ...terminal.output import print_table, print_text
 

@@ -12,7 +12,7 @@ import typer
 from raftlog.base.text.display import printable
 from raftlog.base.text.pasting import tidied
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.ops.local.up.running import DIRECTORY_DEFAULT
 
 from ...command import CommandSession, command

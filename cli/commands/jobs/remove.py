@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 
 from raftlog.base.text.pasting import tidied
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
 
 from ...command import CommandSession, command
 from ...options import YesOption, option

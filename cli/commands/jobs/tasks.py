@@ -18,7 +18,8 @@ from typer.core import TyperOption
 from raftlog.base.config.variables import HTTP_SECRET
 from raftlog.base.errors import RaftlogError
 from raftlog.base.text.names import quoted_with_hint
-from raftlog.clients.client.errors import BadClientFile, ClientError, InvalidArgument
+from raftlog.clients.connection.errors import BadClientFile, ClientError, InvalidArgument
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.jobs.runtime.credentials import following_credentials
 from raftlog.pipelines.jobs.runtime.failures import UnusableClientFile
 from raftlog.pipelines.jobs.runtime.job_file import (
@@ -31,7 +32,6 @@ from raftlog.pipelines.jobs.runtime.job_file import (
 )
 from raftlog.pipelines.jobs.runtime.redaction import Redaction
 from raftlog.pipelines.jobs.runtime.work import Decisions, Task, Work, work_id_of
-from raftlog.pipelines.pipeline.problems import Cause
 
 from ...command import command
 from ...common_options import Given, add_common_options

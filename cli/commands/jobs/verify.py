@@ -13,8 +13,8 @@ import typer
 from raftlog.base.extras import require
 from raftlog.base.text.display import counted
 from raftlog.base.text.pasting import tidied
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
 
 from ...command import CommandSession, command
 from ...common_options import Given

@@ -10,7 +10,7 @@ import typer
 from raftlog.base.grouping import grouped
 from raftlog.base.text.display import iso_time, size_text
 from raftlog.base.text.numbers import parse_size
-from raftlog.clients.client.errors import InvalidArgument, as_invalid_argument
+from raftlog.clients.connection.errors import InvalidArgument, as_invalid_argument
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED

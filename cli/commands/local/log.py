@@ -14,7 +14,7 @@ import typer
 
 from raftlog.base.text.display import counted, iso_time
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
@@ -207,7 +207,7 @@ def restore(
     deleted records, aborted transactions and, in a compacted topic, records whose key has a newer
     value.
     """
-    from raftlog.clients.client.brokers import Brokers
+    from raftlog.clients.connection.brokers import Brokers
     from raftlog.ops.datadir.set_aside_replay import restore_records
 
     def show(restored: Restored) -> None:

@@ -10,8 +10,8 @@ import typer
 
 from raftlog.base.text.display import counted, duration_text, iso_time
 from raftlog.base.text.times import parse_time
-from raftlog.clients.client.errors import Interrupted, as_invalid_argument
-from raftlog.clients.client.progress import Progress
+from raftlog.clients.connection.errors import Interrupted, as_invalid_argument
+from raftlog.clients.connection.progress import Progress
 from raftlog.ops.local.up.running import DIRECTORY_DEFAULT
 
 from ...command import CommandSession, command

@@ -71,8 +71,8 @@ def service(
 
 def _jobs_unit(file: Path, user: str) -> str:
     from raftlog.ops.local.service.systemd_unit import jobs_unit_of
+    from raftlog.pipelines.job_state.kinds import KINDS
     from raftlog.pipelines.jobs.runtime.job_file import read_jobs
-    from raftlog.pipelines.pipeline.kinds import KINDS
 
     read_jobs(file, KINDS)  # Only the service has the variables, so the values are not checked.
     return jobs_unit_of(file, user=user)

@@ -12,7 +12,7 @@ import typer
 
 from raftlog.base.config.variables import HEALTH_LISTENER, NEW_CLUSTER_AT
 from raftlog.base.system.signals import STOP_SIGNALS
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.ops.local.files.machine_files import left_out_warning, machine_to_run
 from raftlog.ops.local.files.moved_paths import correct_paths_of_node
 from raftlog.ops.local.files.node_files import CONFIG_FILE

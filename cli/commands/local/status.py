@@ -10,7 +10,7 @@ import typer
 from raftlog.base.text.shell import shell_command
 from raftlog.base.version import VERSION
 from raftlog.clients.admin.evidence import READY
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.files.machine_files import check_not_machine
 from raftlog.ops.local.files.node_files import prepared_nodes
 from raftlog.ops.local.up.running import DIRECTORY_DEFAULT, lack_of_room, process_of

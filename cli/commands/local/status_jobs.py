@@ -7,14 +7,14 @@ from pathlib import Path
 from typing import Any
 
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.ops.doctor.diagnosis import jobs_and_diagnosis
 from raftlog.ops.doctor.findings import Finding
 from raftlog.ops.local.up.local_jobs import JOBS_FILE, JOBS_LOG
+from raftlog.pipelines.job_state.problems import Cause
+from raftlog.pipelines.job_state.reports import JobStatus
 from raftlog.pipelines.jobs.runtime.job_file import mistakes_in, names_in
-from raftlog.pipelines.pipeline.problems import Cause
-from raftlog.pipelines.pipeline.reports import JobStatus
 
 from ...terminal.output import print_text
 from ..jobs.display import job_document, print_findings, print_jobs

@@ -14,7 +14,7 @@ from raftlog.base.system import background
 from raftlog.base.system.signals import STOP_SIGNALS
 from raftlog.clients.children.processes import raftlog_command
 from raftlog.clients.children.variables_file import variables_of
-from raftlog.clients.client.session import BOOTSTRAP_DEFAULT
+from raftlog.clients.connection.session import BOOTSTRAP_DEFAULT
 from raftlog.node.server.log_file import LogFile
 from raftlog.ops.local.monitoring.prometheus import how_to_watch
 from raftlog.ops.local.up.local_jobs import JOBS_FILE

@@ -17,8 +17,8 @@ from raftlog.base.system.shells import SHELL
 from raftlog.base.text.display import counted, printable
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.evidence import ELECTING, READY, SILENT
-from raftlog.clients.client.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
-from raftlog.clients.client.session import BOOTSTRAP_DEFAULT
+from raftlog.clients.connection.default_cluster import BOOTSTRAP_VARIABLE, CONFIG_VARIABLE
+from raftlog.clients.connection.session import BOOTSTRAP_DEFAULT
 from raftlog.ops.local.files.durability import describe_durability
 from raftlog.ops.local.up.supervisor import NodeState
 from raftlog.ops.local.up.up import Observer, OpenCluster, Ready

@@ -11,7 +11,7 @@ import typer
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.evidence import Evidence
 from raftlog.clients.admin.quorum import QuorumAdmin, QuorumDescription, description_of
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 
 from ...command import CommandSession, command
 from ...terminal.output import print_json, print_pairs, print_rows, print_text

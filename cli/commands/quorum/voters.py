@@ -9,7 +9,7 @@ import typer
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.quorum import AddressNeeded
 from raftlog.clients.admin.quorum import QuorumAdmin
-from raftlog.clients.client.errors import Refused
+from raftlog.clients.connection.errors import Refused
 
 from ...command import CommandSession, command
 from ...terminal.output import print_json, print_text

@@ -11,8 +11,8 @@ from typing import Annotated, Final
 import typer
 
 from raftlog.clients.admin.queries.offsets import OFFSET_MAX
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.consuming import COMMAND, OFFSET_MIN, ConsumeOptions, Consumption
 from raftlog.clients.records.librdkafka_producer.ignored_properties import warn_for_reader
 from raftlog.clients.records.record_reader.reader import (

@@ -13,7 +13,7 @@ from raftlog.base.system.pipes import check_reader
 from raftlog.base.text.numbers import parse_size
 from raftlog.base.text.times import parse_duration
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.errors import InvalidArgument, as_invalid_argument
+from raftlog.clients.connection.errors import InvalidArgument, as_invalid_argument
 from raftlog.clients.records.text.csv_output import CellGuard
 from raftlog.pipelines.jobs.query.options import (
     MEMORY_BYTES_DEFAULT,

@@ -11,7 +11,7 @@ import pyarrow as pa
 from rich.text import Text
 
 from raftlog.base.text.display import counted
-from raftlog.clients.client.progress import Status
+from raftlog.clients.connection.progress import Status
 from raftlog.clients.records.text.csv_output import CellGuard
 from raftlog.pipelines.jobs.query.output import BadRecord, Firsts, Output
 from raftlog.pipelines.jobs.query.position import Position

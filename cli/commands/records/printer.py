@@ -10,8 +10,8 @@ from typing import Final
 
 from raftlog.base.system.pipes import Delivery, check_reader
 from raftlog.base.text.display import printable
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.interrupts import Interrupts
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.interrupts import Interrupts
 from raftlog.clients.records.consuming import ConsumeOptions
 from raftlog.clients.records.record_reader.reader import (
     DELIVERY_WAIT_S,

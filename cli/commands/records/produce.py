@@ -20,8 +20,8 @@ from raftlog.base.text.decoding import encode_argument
 from raftlog.base.text.shell import shell_command
 from raftlog.base.text.spelling import as_option
 from raftlog.clients.admin.queries.topics import ensure_topic
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Interrupted, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Interrupted, InvalidArgument
 from raftlog.clients.records.delivery_problems import Refusal
 from raftlog.clients.records.librdkafka_producer.file_check import Limits, limits_of
 from raftlog.clients.records.librdkafka_producer.partitioners import named_partitioner

@@ -15,7 +15,7 @@ from raftlog.base.text.compression import Damaged
 from raftlog.base.text.decoding import lines_of_blocks
 from raftlog.base.text.item_groups import groups_of
 from raftlog.base.text.spelling import as_option
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.librdkafka_producer.expiry import ExpiryCheck
 from raftlog.clients.records.librdkafka_producer.file_check import (
     NOTHING_SENT,

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from raftlog.base.extras import needed_for
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.schemas import registry_access
 from raftlog.clients.records.schemas.registry_access import FROM_PROPERTIES, LOCAL, PREFIX
 

@@ -18,7 +18,7 @@ from raftlog.base.text.display import counted
 from raftlog.base.text.passwords import without_passwords
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.partitions import is_pattern
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.schemas.declared_types import parse_declaration, without_topic
 from raftlog.pipelines.jobs.runtime.job_file import NAME
 from raftlog.pipelines.jobs.runtime.logged import WarningLog

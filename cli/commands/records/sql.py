@@ -18,7 +18,7 @@ from raftlog.base.text.decoding import NotText
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.arguments import timestamp_of
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.librdkafka_producer.ignored_properties import warn_for_reader
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.text.csv_output import CellGuard

@@ -9,8 +9,8 @@ from typing import Final
 
 from raftlog.base.system.line_editing import editing_lines
 from raftlog.base.system.terminal import END_OF_INPUT_KEYS
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.profiles import NoHome, profiles_file
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.profiles import NoHome, profiles_file
 from raftlog.pipelines.tables.sql.completion import WORD_BREAKS, Completer
 from raftlog.pipelines.tables.sql.text import split_statements
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from raftlog.base.extras import needed_for
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.producing import ProduceOptions
 from raftlog.clients.records.schemas.registry_access import LOCAL
 from raftlog.clients.records.text.input import Layout

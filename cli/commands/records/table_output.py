@@ -15,7 +15,7 @@ from raftlog.base.extras import needed_for
 from raftlog.base.text import exact_json
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.progress import Status
+from raftlog.clients.connection.progress import Status
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.text.csv_output import CellGuard
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.base.extras import needed_for
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.schemas.declared_types import (
     ColumnType,
     Declaration,

@@ -18,8 +18,8 @@ from raftlog.clients.admin.acls import (
     resources_of,
 )
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...completion import complete_group, complete_topic

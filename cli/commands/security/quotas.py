@@ -10,8 +10,8 @@ import typer
 from raftlog.base.protocol.quotas import QuotaKey
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.quotas import QuotaAdmin, owner_of, quota_value
-from raftlog.clients.client.errors import InvalidArgument, Refused
-from raftlog.clients.client.pairs import parse_pairs
+from raftlog.clients.connection.errors import InvalidArgument, Refused
+from raftlog.clients.connection.pairs import parse_pairs
 
 from ...command import CommandSession, command
 from ...outcomes import Outcome, report

@@ -13,7 +13,7 @@ import typer
 from raftlog.base.text.display import iso_time
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.tokens import Token, TokenAdmin
-from raftlog.clients.client.time_arguments import parse_duration
+from raftlog.clients.connection.time_arguments import parse_duration
 
 from ...command import CommandSession, command
 from ...terminal.output import print_json, print_list, print_text

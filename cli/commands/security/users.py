@@ -22,8 +22,8 @@ from raftlog.clients.admin.users import (
     UserAdmin,
     offered_mechanisms,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...options import YesOption

@@ -15,8 +15,8 @@ import typer
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.arguments import choose
 from raftlog.clients.admin.damage_results import COMPACTED_LOSS, Loss
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from ...command import CommandSession, command
 from ...completion import complete_topic

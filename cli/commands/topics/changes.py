@@ -16,9 +16,9 @@ from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.moves.plan_files import read_plan
 from raftlog.clients.admin.offsets import Limit, OffsetAdmin, count_deletion, offsets_before
 from raftlog.clients.admin.queries.configs import TOPIC, Resource, parse_changes
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.pipelines.pipeline.partitions import PartitionAdmin, partition_risks
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.pipelines.job_state.partitions import PartitionAdmin, partition_risks
 
 from ...command import CommandSession, command
 from ...config_changes import change

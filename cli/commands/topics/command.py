@@ -26,8 +26,8 @@ from raftlog.clients.admin.topics import (
     limits_of_new,
     wanted_topic,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...completion import complete_topic

@@ -16,7 +16,7 @@ from raftlog.base.ids import NO_LEADER_EPOCH, TopicPartition
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.elections import ElectionAdmin, LeaderlessPartition
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...options import PartitionArguments, YesOption

@@ -14,8 +14,8 @@ from raftlog.clients.admin.moves.plan import directories_of_items, plan_document
 from raftlog.clients.admin.moves.plan_files import read_plan, write_plan
 from raftlog.clients.admin.moves.survey import survey_partitions
 from raftlog.clients.admin.queries.partitions import parse_numbers
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...moves import NO_MOVES, ask_and_cancel, failures, key_of, listed, showing_progress

@@ -13,7 +13,7 @@ from typing import Final
 
 from raftlog.base.ids import TOPIC_NAME_CHARACTERS_MAX, TOPIC_NAME_PATTERN
 from raftlog.base.protocol.acls import WILDCARD, Operation, ResourceType
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 NAMED_MAX: Final = 5
 _OF_ALL: Final = {Operation.ALL, Operation.DESCRIBE}

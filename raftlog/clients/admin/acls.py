@@ -19,9 +19,9 @@ from raftlog.base.protocol.acls import (
     ResourceType,
 )
 from raftlog.base.text.resemblance import resembled
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Unreachable
-from raftlog.clients.client.wire import check, error_of
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.clients.connection.wire import check, error_of
 
 from . import acl_checks
 from .arguments import Names, OnError, names_of, one_name, successes

@@ -25,8 +25,8 @@ from raftlog.base.protocol import archive_questions
 from raftlog.base.protocol.archive_questions import ArchiveAnswer
 from raftlog.base.protocol.archive_report import FULL, REFUSED, ArchiveReport
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.progress import OnProgress, Progress
 
 from .checked_calls import seconds_of
 from .connected import Connected

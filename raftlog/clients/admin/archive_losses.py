@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftlog.base.protocol.archive_questions import TAKE_LOSSES
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .queries.archive import ask, ask_owner, placements_of, tiered_among
 from .queries.configs import (

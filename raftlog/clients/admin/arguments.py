@@ -12,9 +12,9 @@ from typing import Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import iso_time
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused
-from raftlog.clients.client.time_arguments import parse_duration, parse_timestamp
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
+from raftlog.clients.connection.time_arguments import parse_duration, parse_timestamp
 
 from .checked_calls import plain_integer
 from .queries.configs import value_of

@@ -12,7 +12,7 @@ import operator
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 CALLBACKS: Final = ("OnError", "OnProgress", "Callable")
 INTEGER_BITS_MAX: Final = 10_000  # Python refuses to print much larger numbers, even in an error.

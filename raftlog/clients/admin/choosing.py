@@ -10,7 +10,7 @@ from typing import Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.numbers import parse_size
-from raftlog.clients.client.errors import InvalidArgument, as_invalid_argument
+from raftlog.clients.connection.errors import InvalidArgument, as_invalid_argument
 
 from .arguments import one_name, partition_of, whole_number
 

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raftlog.clients.client.brokers import NO_LEADER
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import NO_LEADER
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from .arguments import OnError, Partitions, choose, successes, whole_number
 from .choosing import broker_ids, node_id_of

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import wall_ms
 from raftlog.base.text.display import counted
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Unreachable
 
 from .offsets import Deletion, count_deletion, offsets_before
 from .queries.configs import (

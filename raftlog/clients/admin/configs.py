@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from raftlog.base.codes import Code
-from raftlog.clients.client.errors import InvalidArgument, NotFound
+from raftlog.clients.connection.errors import InvalidArgument, NotFound
 
 from .arguments import ConfigValue, Names, OnError, config_texts, names_of, one_name, successes
 from .checked_calls import plain_integer

@@ -11,16 +11,16 @@ from types import FunctionType
 from typing import Final, Self
 from weakref import WeakValueDictionary
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.default_cluster import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.default_cluster import (
     cluster_of_call,
     default_kit_servers,
     default_node_for,
     kit_servers,
     servers_of_test,
 )
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.session import INLINE, TIMEOUT_S_DEFAULT, Session, parse_servers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.session import INLINE, TIMEOUT_S_DEFAULT, Session, parse_servers
 
 from .checked_calls import seconds_of, with_checks
 
@@ -188,7 +188,7 @@ def _servers_of(given: str | Iterable[str]) -> str:
 
 def _properties_of(given: Mapping[str, str | int | bool]) -> dict[str, str]:
     """Return the properties as a file would have them. Raises InvalidArgument."""
-    from raftlog.clients.client.properties import checked_properties
+    from raftlog.clients.connection.properties import checked_properties
 
     for name, value in given.items():
         if not isinstance(name, str) or not isinstance(value, (str, int, os.PathLike)):

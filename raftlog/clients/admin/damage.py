@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftlog.clients.client.progress import OnProgress
+from raftlog.clients.connection.progress import OnProgress
 
 from .arguments import Partitions, choose, one_name
 from .connected import Connected

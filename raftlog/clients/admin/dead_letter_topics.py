@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from raftlog.base.text.shell import shell_command, with_options
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotFound
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotFound
 
 from .queries.configs import BROKER, TOPIC, Resource, config_values
 from .queries.features import list_features

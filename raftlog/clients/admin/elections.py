@@ -11,8 +11,8 @@ from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import NO_NODE, TopicPartition
 from raftlog.base.protocol.election_preview import VERSION
 from raftlog.base.protocol.log_ends import LogEnd, most_complete
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
 
 from .arguments import OnError, Partitions, choose, successes
 from .connected import Connected

@@ -7,9 +7,9 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.protocol.acls import WILDCARD, Operation, PatternType, Permission, ResourceType
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import check
 
 from .queries.configs import BROKER, Resource, config_values
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import TopicPartition, is_waiting_topic
 from raftlog.base.system.clocks import wall_ms
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 
 from .group_results import GroupDescription, GroupPartition, GroupSummary, Member
 from .holdups import Holdup

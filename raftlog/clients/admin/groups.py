@@ -11,8 +11,8 @@ from typing import Any, Final, Literal
 from raftlog.base.codes import Code
 from raftlog.base.ids import WORKER_MARK, TopicPartition
 from raftlog.base.text.display import counted
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import (
     ClientError,
     InvalidArgument,
     NotFound,
@@ -139,7 +139,7 @@ class GroupAdmin(Connected):
             self._delete_group(one_name(group, "group"))
 
     def _delete_group(self, group: str) -> None:
-        """Overridden in pipelines/pipeline/group_deletion.py to guard what depends on the group."""
+        """Overridden in pipelines/job_state/group_deletion.py, to guard jobs and queues."""
         queries.delete_group(self._brokers, group)
 
     def remove_members(

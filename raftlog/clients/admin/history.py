@@ -11,7 +11,7 @@ from typing import Final
 
 from raftlog.base.protocol.history import ClusterEvent, Kind
 from raftlog.base.system.clocks import wall_ms
-from raftlog.clients.client.errors import InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import InvalidArgument, Unreachable
 
 from .arguments import Names, names_of, timestamp_of
 from .choosing import node_id_of

@@ -12,8 +12,8 @@ from typing import Final, Literal
 from raftlog.base.codes import Code
 from raftlog.base.ids import JOB_TOPIC_PREFIX, SINK_MARK, SQL_GROUP_PREFIX, SQL_MARK
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import Refused
 
 from .queries.groups import Commit
 

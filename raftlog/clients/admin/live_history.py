@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.base.protocol.history import ClusterEvent
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .failovers import Note, absence_notes, failovers_of
 from .poller import ClusterPoller

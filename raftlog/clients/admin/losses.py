@@ -21,8 +21,8 @@ from raftlog.base.protocol.lost_schemas import loss_record
 from raftlog.base.protocol.repair_requests import ScrubAction, is_covered
 from raftlog.base.protocol.scrub_report import ScrubReport
 from raftlog.base.system.clocks import wall_ms
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Unreachable
 
 from .damage_results import REPAIRING, Damage, Loss, of_open_damage
 from .queries.partitions import partitions_in

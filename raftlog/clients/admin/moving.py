@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.errors import ClientError, NotFound
-from raftlog.clients.client.outages import outlast
-from raftlog.clients.client.progress import OnProgress
+from raftlog.clients.connection.errors import ClientError, NotFound
+from raftlog.clients.connection.outages import outlast
+from raftlog.clients.connection.progress import OnProgress
 
 from .arguments import OnError, Partitions, choices_of, choose, one_name, successes, whole_number
 from .by_partition import ByPartition

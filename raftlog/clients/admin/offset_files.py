@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.decoding import NotText, read_text
-from raftlog.clients.client.errors import InvalidArgument, file_errors
+from raftlog.clients.connection.errors import InvalidArgument, file_errors
 
 from .queries.offsets import OFFSET_MAX
 

@@ -9,9 +9,9 @@ from typing import Final, Literal
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import counted
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.progress import OnProgress, Progress
 
 from .arguments import (
     OnError,

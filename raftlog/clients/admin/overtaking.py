@@ -10,9 +10,9 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.display import counted, printable
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import limited, until
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import limited, until
+from raftlog.clients.connection.errors import ClientError
 
 from .queries.groups import SHARE, Commit, commits_by_group, is_ordered, list_groups
 from .queries.offsets import bounds_of

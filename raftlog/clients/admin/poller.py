@@ -11,13 +11,19 @@ from typing import Any, Final, NamedTuple, Self
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.protocol.health_report import CONFIG_NAME, HealthReport
 from raftlog.base.system.clocks import monotonic_s, wall_ms
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.deadlines import limited, until
-from raftlog.clients.client.errors import ClientError, LoginRefused, NoAnswer, Refused, Unreachable
-from raftlog.clients.client.known_brokers import Address
-from raftlog.clients.client.parallel import in_parallel
-from raftlog.clients.client.session import RETRY_PAUSE_S, Session
-from raftlog.clients.client.wire import CLIENT_SOFTWARE, WireClient
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.deadlines import limited, until
+from raftlog.clients.connection.errors import (
+    ClientError,
+    LoginRefused,
+    NoAnswer,
+    Refused,
+    Unreachable,
+)
+from raftlog.clients.connection.known_brokers import Address
+from raftlog.clients.connection.parallel import in_parallel
+from raftlog.clients.connection.session import RETRY_PAUSE_S, Session
+from raftlog.clients.connection.wire import CLIENT_SOFTWARE, WireClient
 
 from .evidence import CUT_OFF, NO_QUORUM, SILENT, Absence, Evidence
 from .faults import NodeFault, faults_in

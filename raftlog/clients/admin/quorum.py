@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from raftlog.base.system.clocks import wall_ms
-from raftlog.clients.client.errors import InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import InvalidArgument, Unreachable
 
 from .choosing import node_id_of
 from .connected import Connected

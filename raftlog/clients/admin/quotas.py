@@ -10,8 +10,8 @@ from typing import Final
 from raftlog.base.codes import ApiKey
 from raftlog.base.protocol.quotas import CLIENT_ID, IP, USER, QuotaKey
 from raftlog.base.text.numbers import plain_number
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.wire import check
 
 from .arguments import Names, config_texts, names_of, one_name
 from .connected import Connected

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from raftlog.base.text.display import counted, printable
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 
 from .group_results import OffsetChange
 from .queries.offsets import bounds_of

@@ -11,9 +11,9 @@ from raftlog.base.backoff import Backoff
 from raftlog.base.protocol.repair_requests import ScrubAction
 from raftlog.base.protocol.scrub_report import ScrubReport
 from raftlog.base.text.display import size_text
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Unreachable
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Unreachable
+from raftlog.clients.connection.progress import OnProgress, Progress
 
 from .arguments import choose
 from .damage_results import REPAIRING, BrokerScrub, Damage, Scrub, of_open_damage, of_repair

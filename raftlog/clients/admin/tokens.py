@@ -8,9 +8,9 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 from raftlog.base.codes import ApiKey, Code
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotFound
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotFound
+from raftlog.clients.connection.wire import check
 
 from .arguments import Duration, Names, milliseconds_of, names_of, one_name
 from .connected import Connected

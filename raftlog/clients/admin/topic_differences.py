@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftlog.base.config.successors import RETENTION_LIMITS
 from raftlog.base.text.display import counted
 from raftlog.base.text.shell import shell_command, with_options
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .queries.configs import TOPIC, VALUE_TYPES, Resource, describe_several
 from .queries.partitions import topics_of

@@ -10,11 +10,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import TopicPartition, format_uuid
 from raftlog.clients.admin.queries.offsets import known_bounds
-from raftlog.clients.client.brokers import Brokers, leaders_or_errors
-from raftlog.clients.client.errors import AlreadyExists, ClientError, InvalidArgument, NotAuthorized
-from raftlog.clients.client.lookups import addresses_in
-from raftlog.clients.client.parallel import both
-from raftlog.clients.client.program_warnings import warn_program
+from raftlog.clients.connection.brokers import Brokers, leaders_or_errors
+from raftlog.clients.connection.errors import (
+    AlreadyExists,
+    ClientError,
+    InvalidArgument,
+    NotAuthorized,
+)
+from raftlog.clients.connection.lookups import addresses_in
+from raftlog.clients.connection.parallel import both
+from raftlog.clients.connection.program_warnings import warn_program
 
 from . import retention
 from .arguments import (

@@ -7,7 +7,7 @@ from typing import Final
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import wall_ms
-from raftlog.clients.client.errors import ClientError, Refused, errors_about
+from raftlog.clients.connection.errors import ClientError, Refused, errors_about
 
 from .arguments import (
     Duration,

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 from raftlog.base.codes import ApiKey
 from raftlog.base.protocol.acls import Operation
 from raftlog.base.text.jaas import user_in
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
+from raftlog.clients.connection.wire import check
 
 from .arguments import is_sendable, one_name, whole_number
 from .connected import Connected

@@ -21,7 +21,7 @@ from typing import Any, Final, Literal, NamedTuple
 from raftlog.base.system.files import open_file, patiently, temporary_directories
 from raftlog.base.system.locks import try_lock
 from raftlog.base.system.permissions import is_own, is_root
-from raftlog.clients.client.errors import ClientError, file_errors
+from raftlog.clients.connection.errors import ClientError, file_errors
 
 PREFIX: Final = "raftlog-mailbox-"
 OWNER_FILE: Final = "owner.json"  # It is locked for as long as its process lives.

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from raftlog.base.text.decoding import NotText, read_text
-from raftlog.clients.client.errors import ClientError, InvalidArgument, file_error
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, file_error
 
 QUOTED: Final = re.compile(r"""(?:'([^']*)'|"((?:[^"\\]|\\.)*)")[ \t]*""", re.DOTALL)
 # Like systemd, this skips all other lines. Quotes count only at the start of a value.

@@ -27,19 +27,19 @@ from raftlog.base.text.spelling import as_keyword
 from raftlog.clients.admin.arguments import Names, names_of, one_name
 from raftlog.clients.admin.checked_calls import seconds_of
 from raftlog.clients.admin.connected import Connected
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import TimeLimit
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import TimeLimit
+from raftlog.clients.connection.errors import (
     ClientError,
     Interrupted,
     InvalidArgument,
     Refused,
     as_client_errors,
 )
-from raftlog.clients.client.interrupts import Interrupts
-from raftlog.clients.client.program_warnings import warn_program
-from raftlog.clients.client.progress import OnProgress, Progress
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.interrupts import Interrupts
+from raftlog.clients.connection.program_warnings import warn_program
+from raftlog.clients.connection.progress import OnProgress, Progress
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.librdkafka_producer.expiry import ExpiryWatch
 
 from .consuming import LIBRARY, ConsumeOptions, Consumption, Decode

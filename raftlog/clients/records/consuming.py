@@ -22,8 +22,8 @@ from raftlog.clients.admin.arguments import one_name, timestamp_of, whole_number
 from raftlog.clients.admin.bookkeeping import is_read_by
 from raftlog.clients.admin.queries.offsets import OFFSET_MAX, OffsetChoice
 from raftlog.clients.admin.queries.partitions import Choice, choose_partitions, find_topics
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .joining import COMMAND_CLIENT_ID, Joining, check_group
 from .librdkafka_producer.ignored_properties import warn_for_reader

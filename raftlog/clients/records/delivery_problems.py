@@ -18,10 +18,10 @@ from raftlog.clients.admin.queries.configs import (
     config_values,
     describe_configs,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.rights_advice import how_to_allow
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.rights_advice import how_to_allow
+from raftlog.clients.connection.session import Session
 
 if TYPE_CHECKING:
     from confluent_kafka import KafkaError

@@ -28,9 +28,9 @@ from raftlog.base.ids import (
     TopicName,
 )
 from raftlog.clients.admin.queries.configs import TOPIC, Resource, config_values
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotAuthorized
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotAuthorized
+from raftlog.clients.connection.wire import check
 
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields

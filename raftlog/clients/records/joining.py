@@ -15,10 +15,10 @@ from raftlog.base.codes import Code
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.display import counted
 from raftlog.base.text.spelling import Spelling, as_option
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.wire import CLIENT_ID
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.wire import CLIENT_ID
 
 # The modules for groups are imported late, so that a reader without a group starts sooner.
 if TYPE_CHECKING:

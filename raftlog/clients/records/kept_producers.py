@@ -17,8 +17,8 @@ from weakref import WeakSet, ref
 
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.system.descriptors import after_fork
-from raftlog.clients.client.deadlines import limited
-from raftlog.clients.client.errors import Unreachable
+from raftlog.clients.connection.deadlines import limited
+from raftlog.clients.connection.errors import Unreachable
 
 from .librdkafka_producer.producers import has_topic
 from .librdkafka_producer.topics import Layout, Topic

@@ -21,10 +21,10 @@ from raftlog.base.extras import needed_for
 from raftlog.base.ids import SCHEMAS_TOPIC, TopicPartition
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.offsets import LATEST, OffsetAt, list_offsets
-from raftlog.clients.client.brokers import Brokers, Leaders
-from raftlog.clients.client.deadlines import TimeLimit, limited, until
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers, Leaders
+from raftlog.clients.connection.deadlines import TimeLimit, limited, until
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.embedded import LazyRegistry
 
 from .librdkafka_producer.topics import Topic

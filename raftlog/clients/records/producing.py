@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any
 from raftlog.base.text.shell import shell_command
 from raftlog.base.text.spelling import Spelling, as_option
 from raftlog.clients.admin.arguments import one_name, whole_number
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.session import Session
 
 from .delivery_problems import Refusal
 from .librdkafka_producer.expiry import expiry_configs

@@ -12,7 +12,7 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.display import counted
 from raftlog.base.text.spelling import Spelling, as_option
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .record_reader.field_names import FieldNames
 

@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Final, Protocol, TypeGuard
 from uuid import UUID
 
 from raftlog.clients.admin.arguments import EPOCH, MILLISECOND, timestamp_of, whole_number
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .due_times import DELAY_S_MAX, NOT_BEFORE
 from .text.record_types import Consumed

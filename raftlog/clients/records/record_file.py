@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, BinaryIO, Literal
 
 from raftlog.base.text.spelling import as_keyword
 from raftlog.clients.admin.arguments import one_name, whole_number
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.session import Session
 
 from .librdkafka_producer.expiry import ExpiryCheck
 from .librdkafka_producer.file_check import NOTHING_SENT, limits_of, read_through

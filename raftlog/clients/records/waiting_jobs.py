@@ -17,7 +17,7 @@ from raftlog.base.protocol.batches import Record
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.clients.admin.retry_topics import is_later_topic
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 
 from .batch_fetcher.single_fetch import read_windows
 from .text.record_types import Consumed

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.extras import needed_for, require
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 
 if TYPE_CHECKING:
     from concurrent.futures import Future

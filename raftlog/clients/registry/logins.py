@@ -18,7 +18,7 @@ from starlette.requests import Request
 
 from raftlog.base.config.security import OAUTHBEARER, REGISTRY_ACLS, SecurityProtocol
 from raftlog.base.errors import ConfigError, RaftlogError
-from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.connection.login import ClientLogin
 from raftlog.clients.registry import errors
 from raftlog.clients.registry.errors import RegistryError
 from raftlog.clients.registry.permissions import Permissions

@@ -15,7 +15,7 @@ import uvicorn
 
 from raftlog.base.errors import ConfigError
 from raftlog.base.ids import SCHEMAS_TOPIC
-from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.connection.login import ClientLogin
 from raftlog.clients.registry.app import App
 from raftlog.clients.registry.log import SchemaLog
 from raftlog.clients.registry.logins import Logins, admitting_only, needs_login

@@ -13,8 +13,8 @@ from raftlog.base.protocol.error_phrases import TOO_FEW_MACHINES
 from raftlog.base.system.clocks import wall_ms
 from raftlog.base.text.addresses import Server
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.async_brokers import BROKER_RESOURCE, TOPIC_RESOURCE, AsyncBrokers
-from raftlog.clients.client.lookups import EARLIEST, LATEST, metadata_request
+from raftlog.clients.connection.async_brokers import BROKER_RESOURCE, TOPIC_RESOURCE, AsyncBrokers
+from raftlog.clients.connection.lookups import EARLIEST, LATEST, metadata_request
 from raftlog.node.network.peer_login import Login
 from raftlog.node.network.peers import PeerConnection
 

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from raftlog.base.errors import ConfigError
 from raftlog.base.system.sockets import bind_unshared
-from raftlog.clients.client.errors import reason_of
+from raftlog.clients.connection.errors import reason_of
 
 if TYPE_CHECKING:
     import uvicorn

@@ -33,7 +33,7 @@ from raftlog.clients.children.processes import (
     tell_running,
     wait_for_end,
 )
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.files.node_files import (
     CONFIG_FILE,
     DATA_DIRECTORY,

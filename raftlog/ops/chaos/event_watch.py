@@ -8,9 +8,9 @@ from typing import Final
 
 from raftlog.base.protocol.history import ClusterEvent
 from raftlog.clients.admin.queries.history import HistoryReader
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.session import Session
 
 REQUEST_TIMEOUT_S: Final = 2.0  # After this time, another node is asked.
 

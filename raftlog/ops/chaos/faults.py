@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from raftlog.clients.children.processes import is_running, raftlog_command
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .cluster import ChaosCluster
 from .corruption import committed_segments, corrupt

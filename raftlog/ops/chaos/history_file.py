@@ -6,7 +6,7 @@ from pathlib import Path
 
 from raftlog.base.text.compression import lines_in
 from raftlog.base.text.decoding import NotText, decode_line
-from raftlog.clients.client.errors import file_errors
+from raftlog.clients.connection.errors import file_errors
 
 from .checking import histories
 

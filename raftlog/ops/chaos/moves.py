@@ -17,8 +17,8 @@ from raftlog.clients.admin.queries.reassignments import (
     list_ongoing,
 )
 from raftlog.clients.admin.queries.throttles import Throttles
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 PAUSE_S: Final = 0.2
 

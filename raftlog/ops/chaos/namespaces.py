@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftlog.base.system import namespaces
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .links import BROKER_PORT, CLIENTS, CLIENTS_NODE, CONTROLLER, REPLICATION, Network
 

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from raftlog.base.text.addresses import servers_text
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.session import parse_servers
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.session import parse_servers
 
 from . import tuning
 from .expectations import LOSS

@@ -28,9 +28,9 @@ from raftlog.clients.admin.elections import ElectionAdmin
 from raftlog.clients.admin.queries.configs import visible_configs
 from raftlog.clients.admin.queries.groups import commits_of
 from raftlog.clients.admin.topics import TopicAdmin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session, parse_servers
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session, parse_servers
 
 from .client_base import copy_topic
 from .cluster import ChaosCluster, rack_of

@@ -9,7 +9,7 @@ from typing import Final
 from raftlog.base.config import ignored, loading, topic
 from raftlog.base.errors import ConfigError
 from raftlog.base.ids import REPLICATION_MAX
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .cluster import OWN_SETTINGS, RACK_SETTINGS
 from .expectations import NEW_LEADER, NO_FAILOVER, is_awaited

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from raftlog.base.text.decoding import NotText, read_text
 from raftlog.base.text.names import quoted_with_hint
-from raftlog.clients.client.errors import ClientError, InvalidArgument, file_errors
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, file_errors
 
 from .expectations import LOSS
 from .scenario import ACTIONS, Scenario, Step

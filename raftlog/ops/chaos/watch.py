@@ -16,8 +16,8 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.base.codes import ApiKey
 from raftlog.clients.admin.queries.quorum import describe_quorum
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import WireClient
 
 PAUSE_S: Final = 0.4
 REQUEST_TIMEOUT_S: Final = 1.5

@@ -19,8 +19,8 @@ from raftlog.clients.admin.acls import Acl, AclAdmin
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.grants import ALLOW_EVERYONE
 from raftlog.clients.admin.queries.configs import BROKER, Resource, describe_configs
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotAuthorized, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotAuthorized, Refused
 
 from .page import cluster_of, if_possible
 

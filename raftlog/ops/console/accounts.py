@@ -24,16 +24,16 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.base.errors import ConfigError
 from raftlog.base.text.jaas import user_in
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.properties import has_logins
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.properties import has_logins
+from raftlog.clients.connection.session import Session
 
 from .cluster import Busy, Cluster, Workers
 from .refill import Submitted
 
 if TYPE_CHECKING:
-    from raftlog.clients.client.login import ClientLogin
+    from raftlog.clients.connection.login import ClientLogin
 
 ACCOUNTS_MAX: Final = 100
 IDLE_S_MAX: Final = 12 * 3600.0
@@ -55,7 +55,7 @@ class UserSession(Session):
 
     @cached_property
     def login(self) -> ClientLogin | None:
-        from raftlog.clients.client.login import ClientLogin
+        from raftlog.clients.connection.login import ClientLogin
 
         shared = {name: value for name, value in self.properties.items() if name not in OWN_LOGIN}
         try:

@@ -12,7 +12,7 @@ from raftlog.clients.admin.queries.archive import (
     placements_of,
     tiered_among,
 )
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 
 FRESH_S: Final = 5.0
 

@@ -16,9 +16,9 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.clients.admin.evidence import Evidence
 from raftlog.clients.admin.poller import ClusterPoller
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.session import Session
 
 THREADS_MAX: Final = 8
 # The open calls of all users together. More are refused, so that a cluster that hangs does not fill

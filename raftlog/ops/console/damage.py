@@ -9,7 +9,7 @@ from typing import Final
 from raftlog.base.grouping import grouped
 from raftlog.base.text.display import offsets_text
 from raftlog.clients.admin.queries.scrubs import scrub_reports
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.records.batch_fetcher.single_fetch import Skipped
 
 from .cluster import Cluster

@@ -11,11 +11,11 @@ from starlette.requests import Request
 
 from raftlog.base.errors import RaftlogError
 from raftlog.base.ids import SCHEMAS_TOPIC
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.registry_access import LOCAL, open_registry
 from raftlog.clients.registry.embedded import start_registry
-from raftlog.pipelines.pipeline.own_topics import has_topic
+from raftlog.pipelines.job_state.own_topics import has_topic
 
 from .page import cluster_of
 

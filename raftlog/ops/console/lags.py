@@ -12,8 +12,8 @@ from raftlog.base.codes import Code
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.group_results import GroupDescription
 from raftlog.clients.admin.groups import GroupAdmin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotFound, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotFound, Refused
 from raftlog.ops.doctor.group_progress import GroupProgress, GroupWatch
 
 from .cluster import PAUSE_FACTOR

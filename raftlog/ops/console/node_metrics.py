@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 from raftlog.base.text.addresses import parse_servers
 from raftlog.clients.admin.queries.configs import BROKER, Resource, config_values
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 LISTENER: Final = "metrics.listener"
 TIMEOUT_S: Final = 1.0

@@ -14,8 +14,8 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from raftlog.base.text.display import counted, duration_text, iso_time, printable, size_text
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import (
     ClientError,
     InvalidArgument,
     NotAuthorized,
@@ -25,7 +25,7 @@ from raftlog.clients.client.errors import (
     as_invalid_argument,
 )
 from raftlog.clients.records.batch_fetcher.unpacking import DamagedBatch
-from raftlog.pipelines.pipeline.kinds import KINDS, properties_of
+from raftlog.pipelines.job_state.kinds import KINDS, properties_of
 
 from .accounts import Account
 from .cluster import Busy, Cluster

@@ -12,7 +12,7 @@ from starlette.routing import Match, Route
 
 from raftlog.base.errors import RaftlogError
 from raftlog.base.text.passwords import without_passwords
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .page import REFRESH_HEADER, render, status_of
 from .refill import filter_form

@@ -14,7 +14,7 @@ from starlette.datastructures import Headers
 from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 ROOT: Final = "raftlog.root"  # The key of the path in the scope of a request.
 PREFIX_HEADER: Final = "X-Forwarded-Prefix"

@@ -24,8 +24,8 @@ import msgspec
 
 from raftlog.base.system.processes import Process, start_child
 from raftlog.base.text.display import size_text
-from raftlog.clients.client.errors import ClientError, InvalidArgument, reason_of
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, reason_of
+from raftlog.clients.connection.session import Session
 
 from .accounts import UserSession
 from .cluster import Busy

@@ -20,7 +20,7 @@ from raftlog.base.system.processes import lower_own_priority
 from raftlog.base.system.signals import listen_for_stop
 from raftlog.base.text.display import size_text
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
 from raftlog.clients.records.schemas.registry_access import open_registry
 from raftlog.clients.records.text.csv_output import cell
 from raftlog.pipelines.tables.client import TableClient

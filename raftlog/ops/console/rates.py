@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.log_dirs import replica_sizes
 from raftlog.clients.admin.queries.offsets import LATEST, known_offsets, local_starts
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .cluster import PAUSE_FACTOR
 

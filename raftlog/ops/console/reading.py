@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.offsets import OFFSET_MAX
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.single_fetch import Skipped, read_windows
 from raftlog.clients.records.record_reader.ranges import Bounds
 from raftlog.clients.records.record_reader.windows import STEP_GROWTH, Unread

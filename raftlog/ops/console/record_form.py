@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.text.output_formats import indented_json
 from raftlog.clients.records.text.record_types import ANY_PARTITION, Consumed, Record
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC
 
 from raftlog.base.text.times import parse_time
-from raftlog.clients.client.errors import as_invalid_argument
+from raftlog.clients.connection.errors import as_invalid_argument
 
 
 def parse_typed_time(text: str, field: str) -> int:

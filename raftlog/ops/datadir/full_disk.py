@@ -30,7 +30,7 @@ from raftlog.base.errors import StorageError, WrongDirectory
 from raftlog.base.ids import BROKERS_TOPICS, METADATA_TOPIC, SCHEMAS_TOPIC, Offset, TopicPartition
 from raftlog.base.system.file_systems import space_of
 from raftlog.base.system.permissions import inherit_owner
-from raftlog.clients.client.errors import InvalidArgument, file_error
+from raftlog.clients.connection.errors import InvalidArgument, file_error
 from raftlog.node.core.archive.catalog import Catalog
 from raftlog.node.core.archive.objects import key_of
 from raftlog.node.core.archive.segments import ArchiveName

@@ -22,11 +22,11 @@ from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.configs import TOPIC, Resource, describe_configs
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.topics import TopicAdmin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, file_error
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, file_error
+from raftlog.clients.connection.wire import check
 from raftlog.clients.records.librdkafka_producer.expiry import EXPIRY_CONFIGS, ExpiryWatch
-from raftlog.pipelines.pipeline.partitions import PartitionAdmin
+from raftlog.pipelines.job_state.partitions import PartitionAdmin
 
 from .set_aside_records import Counts, History, Restoration, StoredSetAside, fingerprint
 from .unpacking import UNPACKED_MIB_MAX

@@ -13,8 +13,8 @@ from raftlog.clients.admin.queries.configs import broker_reports
 from .facts import Damage, Facts, SetAside
 
 if TYPE_CHECKING:
-    from raftlog.clients.client.brokers import Brokers
-    from raftlog.clients.client.session import Session
+    from raftlog.clients.connection.brokers import Brokers
+    from raftlog.clients.connection.session import Session
 
 
 def set_aside_in_cluster(session: Session, brokers: Brokers, facts: Facts) -> list[SetAside]:

@@ -12,8 +12,8 @@ from raftlog.base.protocol.batches import BatchHeader, iterate_batches, verify
 from raftlog.base.protocol.produced_content import produced_content
 from raftlog.base.protocol.record_scan import UNBOUNDED_MS, RecordScan
 from raftlog.clients.admin.queries.fetch import FetchLimits, fetch_partitions
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.core.log.intake import STORED_CONTENT_BYTES_MAX
 
 from .facts import BadBatch, Reading

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from raftlog.base.protocol.clocks import CONFIG_NAME, ClockReport
 from raftlog.clients.admin.queries.configs import broker_reports
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 
 from .facts import Clock, Facts
 

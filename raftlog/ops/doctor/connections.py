@@ -10,13 +10,13 @@ from typing import Any, Final
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system import sockets
 from raftlog.clients.admin.queries.quorum import describe_quorum
-from raftlog.clients.client.brokers import Brokers, Leaders
-from raftlog.clients.client.connecting import open_connection
-from raftlog.clients.client.errors import ClientError, InvalidCertificate, NoAnswer, Unreachable
-from raftlog.clients.client.known_brokers import Address
-from raftlog.clients.client.parallel import in_parallel
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.brokers import Brokers, Leaders
+from raftlog.clients.connection.connecting import open_connection
+from raftlog.clients.connection.errors import ClientError, InvalidCertificate, NoAnswer, Unreachable
+from raftlog.clients.connection.known_brokers import Address
+from raftlog.clients.connection.parallel import in_parallel
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import WireClient
 
 from .facts import Broker
 

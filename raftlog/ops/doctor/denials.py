@@ -7,10 +7,10 @@ from contextlib import suppress
 
 from raftlog.clients.admin.acls import Acl, AclAdmin
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.pipelines.pipeline.problems import Cause
-from raftlog.pipelines.pipeline.reports import JobStatus
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.problems import Cause
+from raftlog.pipelines.job_state.reports import JobStatus
 
 
 def denials_for(brokers: Brokers, jobs: Iterable[JobStatus]) -> list[Acl]:

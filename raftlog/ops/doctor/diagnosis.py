@@ -11,11 +11,11 @@ from typing import Final, NamedTuple
 from raftlog.base.version import RELEASE
 from raftlog.clients.admin.arguments import Names, names_of
 from raftlog.clients.admin.queries.groups import SHARE
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.progress import OnProgress
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.owners import Pipeline, has_ordered_workers
-from raftlog.pipelines.pipeline.reports import JobStatus
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.progress import OnProgress
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.owners import Pipeline, has_ordered_workers
+from raftlog.pipelines.job_state.reports import JobStatus
 
 from .checks import CHECKS, examine, left_out
 from .checks.archive import archive_notes

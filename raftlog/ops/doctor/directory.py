@@ -23,7 +23,7 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.system.file_systems import free_inodes_of, is_read_only, space_of
 from raftlog.base.text.properties import read_text
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, file_error
+from raftlog.clients.connection.errors import ClientError, file_error
 from raftlog.node.core.metadata.configs import BrokerConfigs
 from raftlog.ops.datadir.disks import losses
 from raftlog.ops.datadir.metadata_damage import damaged_identity_files

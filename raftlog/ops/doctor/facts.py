@@ -26,15 +26,15 @@ from raftlog.clients.admin.dead_letter_topics import DeadLetterProblem
 from raftlog.clients.admin.faults import NodeFault, faults_in
 from raftlog.clients.admin.holdups import Presence
 from raftlog.clients.records.captured.erasure import CapturedTopic
-from raftlog.pipelines.pipeline.positions import Loss, Position, Reason, Source, check
-from raftlog.pipelines.pipeline.retention_risks import RetentionRisk
+from raftlog.pipelines.job_state.positions import Loss, Position, Reason, Source, check
+from raftlog.pipelines.job_state.retention_risks import RetentionRisk
 
 from .findings import Fix
 
 if TYPE_CHECKING:
-    from raftlog.pipelines.pipeline.gaps import Gap
-    from raftlog.pipelines.pipeline.owners import Role
-    from raftlog.pipelines.pipeline.reports import JobStatus
+    from raftlog.pipelines.job_state.gaps import Gap
+    from raftlog.pipelines.job_state.owners import Role
+    from raftlog.pipelines.job_state.reports import JobStatus
 
 RAFTLOG_ONLY: Final = "metrics.listener"  # A setting that Apache Kafka does not have.
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftlog.base.text.display import counted
-from raftlog.pipelines.pipeline.problems import Level as Level
+from raftlog.pipelines.job_state.problems import Level as Level
 
 NAMED_MAX: Final = 3  # More names do not help a reader. JSON has all of them.
 

@@ -48,12 +48,12 @@ from raftlog.clients.admin.queries.transactions import (
     list_transactions,
     open_transactions,
 )
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.parallel import in_parallel
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.assessment import assess_jobs, unchecked_jobs
-from raftlog.pipelines.pipeline.order import broken_first
-from raftlog.pipelines.pipeline.owners import Pipeline, Role
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.parallel import in_parallel
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.assessment import assess_jobs, unchecked_jobs
+from raftlog.pipelines.job_state.order import broken_first
+from raftlog.pipelines.job_state.owners import Pipeline, Role
 
 from .aside import set_aside_in_cluster
 from .bad_batches import bad_batches_of
@@ -90,7 +90,7 @@ from .reading import (
 from .survey import Survey
 
 if TYPE_CHECKING:
-    from raftlog.pipelines.pipeline.reports import JobStatus
+    from raftlog.pipelines.job_state.reports import JobStatus
 
 RETRY_S: Final = 0.5  # Short, because a missing leader is a finding, and no reason to wait.
 TOPICS_PER_REQUEST_MAX: Final = 1000

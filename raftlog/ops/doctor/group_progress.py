@@ -19,11 +19,11 @@ from raftlog.clients.admin.group_results import GroupDescription, GroupPartition
 from raftlog.clients.admin.holdups import Holdup
 from raftlog.clients.admin.queries.groups import SHARE, Commit, commits_of
 from raftlog.clients.admin.queries.offsets import LATEST, known_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.waiting_jobs import later_topics_in
-from raftlog.pipelines.pipeline.owners import GroupKind, group_kind, has_ordered_workers
-from raftlog.pipelines.pipeline.retention_risks import ordered_risks, queue_risks
+from raftlog.pipelines.job_state.owners import GroupKind, group_kind, has_ordered_workers
+from raftlog.pipelines.job_state.retention_risks import ordered_risks, queue_risks
 
 from .findings import listed, some
 from .health import work_reports

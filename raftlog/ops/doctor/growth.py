@@ -23,8 +23,8 @@ from raftlog.clients.admin.queries.offsets import (
     local_starts,
     offsets_at,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .checks.disks import HORIZONS_S
 from .facts import Facts, Growth, Setting, Unlimited

@@ -11,10 +11,10 @@ from raftlog.base.protocol import work_report
 from raftlog.base.protocol.health_report import CONFIG_NAME, HealthReport
 from raftlog.base.protocol.work_report import GroupWork
 from raftlog.clients.admin.queries.configs import RESOURCE_TYPES, broker_report
-from raftlog.clients.client.parallel import in_parallel
+from raftlog.clients.connection.parallel import in_parallel
 
 if TYPE_CHECKING:
-    from raftlog.clients.client.brokers import Brokers
+    from raftlog.clients.connection.brokers import Brokers
 
 
 def health_reports(brokers: Brokers) -> dict[int, HealthReport]:

@@ -16,17 +16,17 @@ from raftlog.base.text.display import counted
 from raftlog.clients.admin.queries.configs import TOPIC, visible_configs
 from raftlog.clients.admin.queries.partitions import is_pattern, partitions_in
 from raftlog.clients.admin.queries.rights import lacking_rights
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotFound
-from raftlog.pipelines.pipeline.assessment import jobs_in
-from raftlog.pipelines.pipeline.gaps import Gap
-from raftlog.pipelines.pipeline.kinds import properties_of
-from raftlog.pipelines.pipeline.links import Difference, Link
-from raftlog.pipelines.pipeline.order import source_topics
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus, with_variable_names
-from raftlog.pipelines.pipeline.traffic import without_message
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotFound
+from raftlog.pipelines.job_state.assessment import jobs_in
+from raftlog.pipelines.job_state.gaps import Gap
+from raftlog.pipelines.job_state.kinds import properties_of
+from raftlog.pipelines.job_state.links import Difference, Link
+from raftlog.pipelines.job_state.order import source_topics
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus, with_variable_names
+from raftlog.pipelines.job_state.traffic import without_message
 
 from .checks.erasure import erasure_findings
 from .checks.jobs import job_findings

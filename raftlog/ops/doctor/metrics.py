@@ -25,13 +25,13 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from raftlog.base.text.decoding import encode_argument
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.monitoring.prometheus import USER
-from raftlog.pipelines.pipeline.kinds import properties_of
-from raftlog.pipelines.pipeline.problems import Cause
-from raftlog.pipelines.pipeline.reports import JobState, JobStatus
-from raftlog.pipelines.pipeline.traffic import Traffic
+from raftlog.pipelines.job_state.kinds import properties_of
+from raftlog.pipelines.job_state.problems import Cause
+from raftlog.pipelines.job_state.reports import JobState, JobStatus
+from raftlog.pipelines.job_state.traffic import Traffic
 
 from .checks.jobs import job_findings
 from .diagnosis import check_up

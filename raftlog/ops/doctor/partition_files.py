@@ -14,8 +14,8 @@ from raftlog.base.errors import StorageError
 from raftlog.base.protocol.scrub_report import DiskScrub, ScrubReport
 from raftlog.base.text.display import offsets_text, size_text
 from raftlog.base.text.shell import shell_command, with_options
-from raftlog.clients.client.errors import ClientError, file_error
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.errors import ClientError, file_error
+from raftlog.clients.connection.progress import OnProgress, Progress
 from raftlog.node.broker.repair.history import SCRUB_FILE, StoredHistory
 from raftlog.node.storage.damage.inspection import Pace
 from raftlog.node.storage.side_files import checked_json

@@ -22,8 +22,8 @@ from raftlog.clients.admin.queries.groups import (
 from raftlog.clients.admin.queries.offsets import LATEST, bounds_of, known_offsets
 from raftlog.clients.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.clients.admin.retry_topics import is_later_topic, retry_prefix
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher.single_fetch import read_windows
 from raftlog.clients.records.dead_letters.letters import OpenLetters
 from raftlog.clients.records.dead_letters.names import POSITION_GROUP_SUFFIX
@@ -35,9 +35,9 @@ from raftlog.clients.records.waiting_jobs import (
     unfinished_in,
     wait_end_ms,
 )
-from raftlog.pipelines.pipeline.backlogs import backlogs_of
-from raftlog.pipelines.pipeline.owners import Pipeline, has_ordered_workers
-from raftlog.pipelines.pipeline.retention_risks import ordered_risks, queue_risks
+from raftlog.pipelines.job_state.backlogs import backlogs_of
+from raftlog.pipelines.job_state.owners import Pipeline, has_ordered_workers
+from raftlog.pipelines.job_state.retention_risks import ordered_risks, queue_risks
 
 from .facts import Facts, Queue
 from .health import work_reports

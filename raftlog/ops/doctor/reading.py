@@ -33,18 +33,18 @@ from raftlog.clients.admin.queries.offsets import (
     list_offsets,
 )
 from raftlog.clients.admin.queries.shares import share_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.parallel import both
-from raftlog.pipelines.pipeline.owners import GroupKind, Pipeline
-from raftlog.pipelines.pipeline.positions import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.parallel import both
+from raftlog.pipelines.job_state.owners import GroupKind, Pipeline
+from raftlog.pipelines.job_state.positions import (
     KEEPS_UP_MS,
     NEAR_SHARE,
     Reason,
     advised_bytes,
     is_near,
 )
-from raftlog.pipelines.pipeline.sources import size_limits
+from raftlog.pipelines.job_state.sources import size_limits
 
 from .checks.clients import FAR_BEHIND_MS, LATE_MS, REBALANCES_MIN, REBALANCING_MS_MIN
 from .facts import Clock, Facts, Reading

@@ -22,12 +22,12 @@ from raftlog.clients.admin.queries.cluster import (
     registered_brokers,
 )
 from raftlog.clients.admin.queries.quorum import clock_ahead_ms, describe_quorum, leader_time_ms
-from raftlog.clients.client.brokers import leaders_or_errors
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.known_brokers import Address, KnownBrokers
-from raftlog.clients.client.lookups import addresses_in, cluster_id_at
-from raftlog.clients.client.parallel import both, in_parallel
-from raftlog.clients.client.session import Session, parse_servers
+from raftlog.clients.connection.brokers import leaders_or_errors
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.known_brokers import Address, KnownBrokers
+from raftlog.clients.connection.lookups import addresses_in, cluster_id_at
+from raftlog.clients.connection.parallel import both, in_parallel
+from raftlog.clients.connection.session import Session, parse_servers
 
 from .checks.nodes import is_missing, is_stopped
 from .connections import AnsweringBrokers, probe

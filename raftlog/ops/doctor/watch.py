@@ -8,7 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, wait
 from typing import Final
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 CHEAP_S: Final = 1.0  # A diagnosis that is faster than this is repeated for each request.
 REST_FACTOR: Final = 10  # Each further second is followed by a pause of this many seconds.

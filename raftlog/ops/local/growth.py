@@ -18,7 +18,7 @@ from raftlog.clients.admin.queries.configs import (
     alter_configs,
     describe_configs,
 )
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.ops.local.files.node_files import cluster_settings
 
 

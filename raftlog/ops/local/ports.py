@@ -8,7 +8,7 @@ import socket
 from typing import Final
 
 from raftlog.base.system.sockets import BOUND_PORT_REFUSES, allow_restart, check_unshared
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 HOST: Final = "127.0.0.1"
 # These are below the ephemeral ports. An outgoing connection could take an ephemeral port while

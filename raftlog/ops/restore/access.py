@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from raftlog.base.config.node import super_users_of
 from raftlog.base.config.security import REGISTRY_ACLS
-from raftlog.clients.client.errors import ClientError, file_error
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError, file_error
+from raftlog.clients.connection.files import replace_file
 from raftlog.node.core.archive.state import ArchivedState
 from raftlog.node.core.metadata.entities import EMPTY
 from raftlog.node.core.metadata.image import MetadataImage

@@ -20,7 +20,7 @@ from typing import Final
 from raftlog.base.environment import Buffer, Files, ObjectStore
 from raftlog.base.ids import Offset, ProducerId, TopicPartition, format_uuid
 from raftlog.base.protocol.batches import BatchHeader, iterate_batches
-from raftlog.clients.client.progress import OnProgress
+from raftlog.clients.connection.progress import OnProgress
 from raftlog.node.core.archive.backups import BACKUPS
 from raftlog.node.core.archive.objects import topic_folder
 from raftlog.node.storage.directories import set_aside_logs

@@ -27,7 +27,7 @@ from raftlog.base.ids import (
 )
 from raftlog.base.protocol.batches import EPOCH_END, parse_header, patch
 from raftlog.base.slices import at_once
-from raftlog.clients.client.progress import OnProgress
+from raftlog.clients.connection.progress import OnProgress
 from raftlog.node.core.archive.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.node.network.listener import OsNetwork
 from raftlog.node.storage.disk.files import OsFiles

@@ -34,8 +34,8 @@ from raftlog.base.errors import ConfigError, ObjectUnreadable, RaftlogError, Sto
 from raftlog.base.ids import REMOTE_METADATA_TOPIC
 from raftlog.base.text.display import counted, duration_text, iso_time
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, InvalidArgument, file_error
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, file_error
+from raftlog.clients.connection.progress import OnProgress, Progress
 from raftlog.node.broker.archive.claim import WAIT_PERIODS
 from raftlog.node.broker.archive.renewals import PERIOD_MS_MAX
 from raftlog.node.core.archive.owners import ALL_BROKERS, RUN_TAKE, Link, link_key

@@ -18,7 +18,7 @@ from raftlog.base.environment import ObjectStore
 from raftlog.base.errors import ObjectDamaged, ObjectMissing
 from raftlog.base.slices import in_slices
 from raftlog.base.text.display import iso_time
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.node.core.archive.progress import Progress
 from raftlog.node.core.archive.restore_points import (
     RestorePoint,

@@ -36,8 +36,8 @@ from raftlog.base.ids import (
     TopicName,
 )
 from raftlog.base.text.display import counted, iso_time
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.progress import OnProgress, Progress
 from raftlog.node.broker.archive.cuts import OF_GROUPS
 from raftlog.node.broker.archive.partition_progress import is_excluded
 from raftlog.node.core.archive import backups

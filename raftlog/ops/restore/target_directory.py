@@ -26,7 +26,7 @@ from raftlog.base.ids import (
 )
 from raftlog.base.system.files import copy_file, patiently, sync_directory
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.ops.local.files.machine_files import start_command
 from raftlog.ops.local.files.node_files import (
     CONFIG_FILE,

@@ -22,7 +22,7 @@ from raftlog.base.ids import (
 )
 from raftlog.base.text.display import counted
 from raftlog.base.text.names import quoted_with_hint
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.node.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.node.core.archive.segments import ArchiveName
 from raftlog.node.core.archive.state import DeletedTopic, is_topic_name

@@ -15,7 +15,7 @@ from raftlog.base.environment import ObjectStore
 from raftlog.base.errors import ObjectDamaged, ObjectMissing
 from raftlog.base.ids import TopicId, TopicName
 from raftlog.base.slices import in_slices
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.progress import OnProgress, Progress
 from raftlog.node.core.archive.backups import Listing
 from raftlog.node.core.archive.restore_points import Cut, RestorePointId
 from raftlog.node.core.archive.segments import ArchiveName

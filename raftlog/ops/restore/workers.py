@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from raftlog.base.background import cancel_and_wait
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.progress import OnProgress, Progress
 
 MANIFESTS_AT_ONCE: Final = 64
 PARTITIONS_AT_ONCE: Final = 12  # Each may hold several MiB of records in memory.

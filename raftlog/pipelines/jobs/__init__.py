@@ -9,5 +9,5 @@ query/     SQL that keeps running
 fields/    warns sinks and queries of a field that has stopped arriving
 verify/    compares the tables of a sink with their sources in PostgreSQL
 
-The first four work without Arrow. pipelines/pipeline/kinds.py declares the kinds.
+The first four work without Arrow. pipelines/job_state/kinds.py declares the kinds.
 """

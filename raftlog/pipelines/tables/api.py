@@ -20,8 +20,13 @@ from raftlog.base.text.shell import shell_command
 from raftlog.base.text.spelling import as_keyword
 from raftlog.clients.admin.arguments import one_name, timestamp_of, whole_number
 from raftlog.clients.admin.checked_calls import plain_integer
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound, as_client_errors
-from raftlog.clients.client.session import TIMEOUT_S_DEFAULT
+from raftlog.clients.connection.errors import (
+    ClientError,
+    InvalidArgument,
+    NotFound,
+    as_client_errors,
+)
+from raftlog.clients.connection.session import TIMEOUT_S_DEFAULT
 from raftlog.clients.records.admin import Produced
 from raftlog.clients.records.librdkafka_producer.expiry import ExpiryCheck
 from raftlog.clients.records.librdkafka_producer.ignored_properties import warn_for_reader
@@ -110,7 +115,7 @@ def read(
         # Import these only after `_connect` has checked that the extra is installed.
         import pyarrow
 
-        from raftlog.pipelines.pipeline.results import has_versions
+        from raftlog.pipelines.job_state.results import has_versions
 
         from .changes.captured import checked_definition
         from .declared import wanted_in_python

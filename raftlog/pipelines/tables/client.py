@@ -22,8 +22,8 @@ from raftlog.clients.admin.queries.offsets import (
 )
 from raftlog.clients.admin.queries.partitions import PATTERN_CHARACTERS, no_such_topic, topics_of
 from raftlog.clients.admin.queries.topics import ensure_topic
-from raftlog.clients.client.brokers import Brokers, Leaders, leaders_or_errors
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.brokers import Brokers, Leaders, leaders_or_errors
+from raftlog.clients.connection.errors import (
     ClientError,
     InvalidArgument,
     NotAuthorized,
@@ -32,9 +32,9 @@ from raftlog.clients.client.errors import (
     Unreachable,
     as_client_errors,
 )
-from raftlog.clients.client.lookups import LATEST, metadata_request
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import ALLOW
+from raftlog.clients.connection.lookups import LATEST, metadata_request
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import ALLOW
 from raftlog.clients.records.admin import RecordAdmin
 from raftlog.clients.records.captured.definition_reader import DefinitionReader
 from raftlog.clients.records.consuming import partitions_of

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 # Other table functions read files, describe the machine, run text as SQL, or change settings
 # despite the lock, as enable_logging does.

@@ -11,7 +11,7 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.formats.problems import Mismatch
 from raftlog.clients.records.schemas.codec import Schema, format_of
 from raftlog.clients.records.schemas.declared_types import (

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .formats.types import JSON, Type
 

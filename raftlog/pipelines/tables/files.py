@@ -16,7 +16,7 @@ from typing import Any, BinaryIO, Final
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument, file_errors
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, file_errors
 from raftlog.clients.records.text.csv_output import MAY_BE_FORMULA, CellGuard
 
 from .formats.types import is_one_of

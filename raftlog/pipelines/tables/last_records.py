@@ -14,7 +14,7 @@ from typing import NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from raftlog.pipelines.pipeline.positions import Position, Tail
+from raftlog.pipelines.job_state.positions import Position, Tail
 
 from .scan import Scanner, Topic
 

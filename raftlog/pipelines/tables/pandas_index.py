@@ -13,7 +13,7 @@ from typing import Final
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 MADE_UP: Final = "__index_level_"
 

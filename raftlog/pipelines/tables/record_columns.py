@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.text.record_types import Headers
 
 from .columns import HEADERS, PARTITION, RAW_KEY, RAW_VALUE, TIMESTAMP, TOMBSTONE

@@ -11,7 +11,7 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.base.text.file_kinds import ARROW, AVRO
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.formats.avro_container import Container
 from raftlog.clients.records.formats.avro_unions import Types
 from raftlog.clients.records.formats.values import json_of, parsed

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.schemas.codec import Part, SchemaId, Unconvertible
 
 from .absent_fields import Cell, as_absent, with_defaults, without_later_fields

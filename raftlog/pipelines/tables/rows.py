@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from pyarrow import types
 
 from raftlog.base.text import exact_json
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.formats.avro_logical import USUAL_US, Timestamp
 from raftlog.clients.records.formats.values import name_of_float
 

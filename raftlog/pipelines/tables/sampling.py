@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import Raw
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.formats.problems import BeyondLimit, Mismatch
 from raftlog.clients.records.formats.values import parsed
 from raftlog.clients.records.schemas.codec import Part, SchemaId, Unconvertible

@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.base.ids import NO_LEADER_EPOCH, TopicId, TopicPartition
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.unpacking import Batches, Packed
 from raftlog.clients.records.record_reader.reader import READ_COMMITTED, Events, Reader
 from raftlog.clients.records.text.record_types import Consumed

@@ -10,9 +10,9 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.progress import OnProgress, Progress
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.progress import OnProgress, Progress
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.declared_types import Place
 

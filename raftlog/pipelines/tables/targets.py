@@ -11,7 +11,7 @@ from msgspec import Raw
 from pyarrow import types
 
 from raftlog.base.text import exact_json
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.formats.problems import Mismatch
 
 from .columns import OF_RECORD, ORIGINAL_NAME, TOMBSTONE, WHOLE_VALUE

@@ -15,7 +15,7 @@ from typing import Any, Final
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.schemas.declared_types import ITEM, Place, parse_columns, text_of_place
 
 from .columns import OF_RECORD, ORIGINAL_NAME

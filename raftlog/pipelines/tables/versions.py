@@ -8,10 +8,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.base.ids import WINDOW_HEADER
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.record_reader.reader import Events
-from raftlog.pipelines.pipeline.results import has_versions, is_copy
+from raftlog.pipelines.job_state.results import has_versions, is_copy
 
 from .scan import Topic, count_of
 

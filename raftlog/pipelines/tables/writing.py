@@ -17,7 +17,7 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.base.text.times import event_time_ms
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.codec import Part, Schema, SchemaId
 from raftlog.clients.records.text.input_formats import Refuse

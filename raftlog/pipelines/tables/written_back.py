@@ -7,7 +7,7 @@ from itertools import chain, islice
 
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .columns import ERROR, OFFSET, PARTITION, TOPIC_PARTITION
 from .lake_partitions import BY_DAY, PartitionField, days_of

@@ -16,10 +16,10 @@ from typing import Any, Final
 
 from raftlog.clients.admin.arguments import Names, names_of, one_name, whole_number
 from raftlog.clients.admin.checked_calls import seconds_of
-from raftlog.clients.client.brokers import is_retriable
-from raftlog.clients.client.default_cluster import cluster_of_call, servers_of_test
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Transient
-from raftlog.clients.client.session import TIMEOUT_S_DEFAULT
+from raftlog.clients.connection.brokers import is_retriable
+from raftlog.clients.connection.default_cluster import cluster_of_call, servers_of_test
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Transient
+from raftlog.clients.connection.session import TIMEOUT_S_DEFAULT
 from raftlog.clients.records.batch_fetcher.leaders import PASSING_CODES, SEARCH_PAUSE_S_MAX
 from raftlog.clients.records.record import JobRecord
 from raftlog.clients.records.share_groups.share_membership import GroupGone

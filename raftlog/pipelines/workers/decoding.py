@@ -15,8 +15,8 @@ from typing import Any, get_args
 
 import msgspec
 
-from raftlog.clients.client.errors import InvalidArgument, as_client_errors
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import InvalidArgument, as_client_errors
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.record import JobRecord, record_of
 from raftlog.clients.records.schemas.registry_access import open_registry
 from raftlog.clients.records.text.record_types import Consumed

@@ -33,9 +33,9 @@ from raftlog.clients.admin.queries.groups import commits_of, describe_group
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.clients.admin.topics import TopicAdmin
-from raftlog.clients.client.brokers import is_retriable
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.brokers import is_retriable
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import (
     ClientError,
     NotAuthorized,
     NotFound,
@@ -43,9 +43,9 @@ from raftlog.clients.client.errors import (
     Transient,
     Unreachable,
 )
-from raftlog.clients.client.rights_advice import how_to_allow
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.rights_advice import how_to_allow
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import check
 from raftlog.clients.records.batch_fetcher.leaders import PASSING_CODES
 from raftlog.clients.records.batch_fetcher.single_fetch import UNPACKED_BYTES_MAX
 from raftlog.clients.records.dead_letters.names import (

@@ -20,7 +20,7 @@ from raftlog.base.protocol.letter_headers import Failure
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.passwords import without_secrets
 from raftlog.clients.admin.holdups import is_unusually_long
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.record import JobRecord
 from raftlog.clients.records.text.record_types import Consumed
 

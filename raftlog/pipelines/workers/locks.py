@@ -13,7 +13,7 @@ from raftlog.base.grouping import grouped
 from raftlog.base.ids import NO_LEADER_EPOCH
 from raftlog.base.protocol.letter_headers import NO_FAILURE, Failure
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import ClientError, Refused
+from raftlog.clients.connection.errors import ClientError, Refused
 from raftlog.clients.records.batch_fetcher.broker_threads import Address
 from raftlog.clients.records.share_groups.acquired import (
     ACCEPTED,

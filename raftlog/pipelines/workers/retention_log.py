@@ -8,9 +8,9 @@ from typing import Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import counted
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.records.waiting_jobs import Unfinished, unfinished_in
-from raftlog.pipelines.pipeline.retention_risks import RetentionRisk, queue_risks
+from raftlog.pipelines.job_state.retention_risks import RetentionRisk, queue_risks
 
 from . import logger
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 from raftlog.base.system.signals import is_ctrl_c
-from raftlog.clients.client.interrupts import Interrupts
+from raftlog.clients.connection.interrupts import Interrupts
 
 LOOK_S: Final = 0.1
 

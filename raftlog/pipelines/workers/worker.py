@@ -22,9 +22,9 @@ from raftlog.base.protocol.letter_headers import NO_FAILURE, Failure
 from raftlog.base.protocol.work_report import Remark
 from raftlog.base.system.clocks import monotonic_s, wall_ms
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import ClientError, NotAuthorized
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import error_of
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import error_of
 from raftlog.clients.records.batch_fetcher.broker_threads import Address
 from raftlog.clients.records.share_groups.acquired import (
     ACCEPTED,

@@ -16,8 +16,8 @@ from raftlog.base.ids import REMOTE_METADATA_TOPIC, NodeId, Offset, TopicName, T
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import iterate_headers
 from raftlog.base.protocol.messages import Fields
-from raftlog.clients.client.async_brokers import TOPIC_RESOURCE, AsyncBrokers
-from raftlog.clients.client.lookups import EARLIEST, LATEST
+from raftlog.clients.connection.async_brokers import TOPIC_RESOURCE, AsyncBrokers
+from raftlog.clients.connection.lookups import EARLIEST, LATEST
 from raftlog.node.core.coordinators.groups.offsets import TopicOffset
 from raftlog.node.network.peer_login import Login
 

@@ -27,7 +27,7 @@ from typing import Any, Final, Self
 
 from raftlog.base.errors import ApiError, RaftlogError
 from raftlog.base.protocol.batches import verify
-from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.connection.login import ClientLogin
 from raftlog.node.core.controller.topics import check_topic_name
 from raftlog.node.core.coordinators.groups.offsets import TopicOffset
 from raftlog.node.network.peer_login import PeerLogin

@@ -13,8 +13,8 @@ from raftlog.base.grouping import grouped
 from raftlog.base.ids import NO_NODE, NodeId, TopicPartition
 from raftlog.base.protocol.apis import ApiKey, api_name
 from raftlog.base.protocol.messages import Fields
-from raftlog.clients.client.async_brokers import AsyncBrokers
-from raftlog.clients.client.lookups import GROUP, TRANSACTION, leaders_in
+from raftlog.clients.connection.async_brokers import AsyncBrokers
+from raftlog.clients.connection.lookups import GROUP, TRANSACTION, leaders_in
 from raftlog.node.network.peer_login import Login
 
 # For a response, such as that of a JoinGroup that waits for other members.

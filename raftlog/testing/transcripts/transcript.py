@@ -35,7 +35,7 @@ from raftlog.base.ids import NO_UUID
 from raftlog.base.protocol.apis import ApiKey, api_name
 from raftlog.base.protocol.frames import MalformedFrame
 from raftlog.base.text.decoding import lines_of
-from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.connection.login import ClientLogin
 from raftlog.testing.transcripts.facts import facts_of, text_of
 from raftlog.testing.transcripts.recording import Exchange
 from raftlog.testing.transcripts.replay import Difference, replay

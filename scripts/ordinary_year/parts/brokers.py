@@ -14,7 +14,7 @@ from typing import Final
 from clusters.local_cluster import HOST, Node
 
 from raftlog.base.version import RELEASE
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.files import replace_file
 from raftlog.ops.local.files.node_files import (
     AUTHORITY_FILE,
     DATA_DIRECTORY,

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.clients.children.processes import raftlog_command
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.ops.chaos import scenario
 from raftlog.ops.chaos.options import make_options
 from raftlog.ops.local.ports import free_ports

@@ -25,8 +25,8 @@ from raftlog.base.errors import ConfigError
 from raftlog.base.extras import missing_text
 from raftlog.base.system import descriptors, service_manager, wheels
 from raftlog.base.system.shells import PosixShell
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.profiles import Profiles, read_profiles, write_profiles
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.profiles import Profiles, read_profiles, write_profiles
 from raftlog.clients.registry.web import foreign_origin
 from raftlog.node.server.service import health, volumes
 from raftlog.node.server.service.asking import Waiting

@@ -18,8 +18,8 @@ import pytest
 from raftlog.base.errors import WrongDirectory
 from raftlog.base.system import files, locks
 from raftlog.base.system.windows_paths import absolute_path, literal_path
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.files import replace_file
 from raftlog.node.storage.disk.files import OsFiles, is_locked
 
 on_windows = pytest.mark.skipif(
@@ -176,7 +176,7 @@ def test_a_failed_flush_of_a_replaced_files_directory_is_an_error(
     def fail(_directory: Path) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr("raftlog.clients.client.files.sync_directory", fail)
+    monkeypatch.setattr("raftlog.clients.connection.files.sync_directory", fail)
     with pytest.raises(ClientError, match=r"settings was written, but .*\(Input/output error\)"):
         replace_file(tmp_path / "settings", "new")
 

@@ -15,7 +15,7 @@ import pytest
 from raftlog.base.errors import ConfigError
 from raftlog.base.text.log_lines import EscapingFormatter
 from raftlog.base.text.passwords import without_passwords
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas import registry
 from raftlog.node.network.security.sasl_client import LoginFailed
 from raftlog.node.network.security.token_login import TokenClient

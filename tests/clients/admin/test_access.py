@@ -11,7 +11,7 @@ import pytest
 
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, NotFound, Refused
 from raftlog.base.codes import Code
-from raftlog.clients.client import wire
+from raftlog.clients.connection import wire
 from raftlog.testing import Cluster
 from tests.waiting import eventually
 

@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from raftlog.api import Admin
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.errors import (
     ClientError,
     InvalidArgument,
     NotAuthorized,

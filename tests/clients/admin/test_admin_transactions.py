@@ -12,9 +12,9 @@ from raftlog.api import Admin
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.clients.admin.queries.transactions import hanging_among, open_transactions
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound, Refused
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotFound, Refused
+from raftlog.clients.connection.session import Session
 from raftlog.testing import Cluster
 
 TIMEOUT_S = 60

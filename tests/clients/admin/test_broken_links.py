@@ -14,10 +14,10 @@ from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries import cluster as cluster_queries
 from raftlog.clients.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.clients.admin.queries.groups import commits_of
-from raftlog.clients.client.async_brokers import AsyncBrokers
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import Refused
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.async_brokers import AsyncBrokers
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import Refused
+from raftlog.clients.connection.session import Session
 from raftlog.ops.doctor.facts import Facts
 from raftlog.ops.doctor.survey import NO_CONTROLLER, Survey
 from raftlog.testing import Cluster

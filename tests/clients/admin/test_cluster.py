@@ -8,8 +8,8 @@ import pytest
 from confluent_kafka.admin import AdminClient
 
 from raftlog import Admin
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound, Refused
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotFound, Refused
+from raftlog.clients.connection.wire import WireClient
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

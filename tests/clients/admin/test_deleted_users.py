@@ -14,9 +14,9 @@ from starlette.testclient import TestClient
 
 from raftlog import Admin, ClientError, InvalidArgument, NotAuthorized, NotFound
 from raftlog.base.codes import ApiKey
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import WireClient
 from raftlog.clients.registry.embedded import EmbeddedRegistry
 from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster

@@ -16,7 +16,7 @@ from raftlog.base.protocol.archive_questions import (
 )
 from raftlog.base.protocol.archive_report import FULL
 from raftlog.clients.admin.archive import ArchiveAdmin
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ from raftlog_cli.terminal import watching
 from raftlog import Admin, ClientError, InvalidArgument, NotFound, Record, Unreachable
 from raftlog.clients.admin.moves import balance, watch
 from raftlog.clients.admin.offset_files import read_offsets
-from raftlog.clients.client import outages
+from raftlog.clients.connection import outages
 from raftlog.testing import Cluster
 from tests.in_process import outcome_of, run_here
 from tests.waiting import WAIT_S, eventually

@@ -13,8 +13,8 @@ import pytest
 
 from raftlog import Admin, ClientError, Unreachable
 from raftlog.base.codes import ApiKey
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

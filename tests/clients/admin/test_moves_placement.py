@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.moves.placement import BYTES_MIN, BYTES_TOLERANCE, Assignment, plan_moves
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 Racks = dict[int, str | None]
 

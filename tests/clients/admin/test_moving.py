@@ -13,9 +13,9 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 from raftlog import Admin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound, Unreachable
-from raftlog.clients.client.progress import Progress
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotFound, Unreachable
+from raftlog.clients.connection.progress import Progress
 from raftlog.testing import Cluster
 
 WAIT_S = 30

@@ -13,7 +13,7 @@ from raftlog.clients.admin.moves.reassigning import status_of
 from raftlog.clients.admin.moves.survey import Survey
 from raftlog.clients.admin.moves.watch import busiest_broker, copied_bytes, written_bytes
 from raftlog.clients.admin.queries.reassignments import Ongoing
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 NODES = range(1, 9)
 

@@ -14,7 +14,7 @@ import pytest
 from raftlog import Admin
 from raftlog.base.codes import ApiKey
 from raftlog.base.system import sockets
-from raftlog.clients.client import brokers, parallel, wire
+from raftlog.clients.connection import brokers, parallel, wire
 from raftlog.ops.local.security.authority import Authority
 from raftlog.testing import Cluster
 from tests.in_process import outcome_of, run_here

@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog import Admin
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.testing import Cluster
 
 pytestmark = pytest.mark.failover

@@ -23,7 +23,7 @@ from raftlog.clients.admin import poller, topics
 from raftlog.clients.admin.evidence import CUT_OFF, ELECTING, NO_QUORUM, READY, SILENT
 from raftlog.clients.admin.poller import ClusterPoller
 from raftlog.clients.admin.queries import history
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.delivery_problems import why_no_answer
 from raftlog.ops.console.server import make_app
 from raftlog.ops.local.up import running, status, up_watch

@@ -9,7 +9,7 @@ import pytest
 
 from raftlog.base.text import tables
 from raftlog.base.text.decoding import lines_of
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.librdkafka_producer.file_check import read_through
 from raftlog.clients.records.shared_producer.outgoing import Conversion
 from raftlog.clients.records.text.input_formats import (

@@ -21,8 +21,8 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol import batches
 from raftlog.base.system import pipes
 from raftlog.clients.children.processes import raftlog_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records import reading_notes
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.consuming import COMMAND, ConsumeOptions, Consumption

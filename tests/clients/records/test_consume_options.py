@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.consuming import COMMAND, LIBRARY, Behavior, ConsumeOptions
 
 

@@ -12,8 +12,8 @@ import pytest
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Record, encode_batch, parse_header
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.known_brokers import KnownBrokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.known_brokers import KnownBrokers
 from raftlog.clients.records.batch_fetcher import fetcher, leaders, stalls
 from raftlog.clients.records.batch_fetcher.broker_threads import Request
 from raftlog.clients.records.record_reader import reader

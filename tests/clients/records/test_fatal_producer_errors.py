@@ -3,7 +3,7 @@
 import pytest
 from confluent_kafka import KafkaException
 
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.librdkafka_producer.producers import open_producer
 from raftlog.clients.records.librdkafka_producer.transaction_calls import kafka_error_of
 from raftlog.testing import Cluster

@@ -15,7 +15,7 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol import compression
 from raftlog.base.protocol.batches import Compression, Record, decode_records, encode_batch
 from raftlog.clients.admin.queries.fetch import FetchedPartition
-from raftlog.clients.client.errors import ClientError, Refused
+from raftlog.clients.connection.errors import ClientError, Refused
 from raftlog.clients.records.batch_fetcher import single_fetch
 from raftlog.clients.records.batch_fetcher.unpacking import Batches, DamagedBatch
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.record_reader.filters import compile_filter
 from raftlog.clients.records.text.record_types import Consumed
 

@@ -16,8 +16,8 @@ import pytest
 
 from raftlog import Admin, ClientError, InvalidArgument, NotFound, Record
 from raftlog.base.codes import ApiKey
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.consuming import COMMAND, ConsumeOptions, Consumption
 from raftlog.clients.records.record_reader import iterator, membership, reader
 from raftlog.clients.records.record_reader.reader import records_in

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.text.input_formats import records_of_lines
 
 ROWS = [{"id": 1, "tags": ["],"]}, {"id": 2, "at": {"x": 1}}]

@@ -11,9 +11,9 @@ import pytest
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import NO_UUID, TopicPartition
 from raftlog.base.protocol.batches import Record, encode_batch
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.known_brokers import KnownBrokers
-from raftlog.clients.client.lookups import EARLIEST, LATEST
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.known_brokers import KnownBrokers
+from raftlog.clients.connection.lookups import EARLIEST, LATEST
 from raftlog.clients.records.batch_fetcher import fetcher, leaders
 from raftlog.clients.records.batch_fetcher.broker_threads import Request
 from raftlog.clients.records.batch_fetcher.fetcher import (

@@ -11,7 +11,7 @@ from kafka.record.legacy_records import LegacyRecordBatchBuilder
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import LOG_APPEND_TIME, Compression, Record, encode_batch
 from raftlog.base.protocol.compression import compress
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher import unpacking
 from raftlog.clients.records.batch_fetcher.batch_order import Order, check_order
 from raftlog.clients.records.batch_fetcher.unpacking import Batches

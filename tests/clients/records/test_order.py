@@ -22,9 +22,9 @@ from raftlog.base.protocol import batches
 from raftlog.base.protocol.compression import Compression
 from raftlog.base.system import sockets
 from raftlog.clients.admin.queries.records import PartitionClient
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.topic_changes import TopicChanges
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.topic_changes import TopicChanges
 from raftlog.clients.records.librdkafka_producer import topics
 from raftlog.clients.records.librdkafka_producer.partitioners import (
     _HASHES,
@@ -237,7 +237,7 @@ def test_an_idle_writer_learns_of_partitions_while_they_are_added(admin: Admin, 
     with (
         mock.patch.object(TopicChanges, "note"),
         mock.patch(
-            "raftlog.pipelines.pipeline.partitions.wait_for_writers", lambda: eventually(is_known)
+            "raftlog.pipelines.job_state.partitions.wait_for_writers", lambda: eventually(is_known)
         ),
     ):
         admin.add_partitions(topic, total=8)
@@ -266,7 +266,7 @@ def test_keys_go_where_librdkafka_puts_them(
 @pytest.mark.long
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited", "ignore::ResourceWarning")
-@mock.patch("raftlog.clients.client.brokers.BUSY_S_MAX", 0.01)
+@mock.patch("raftlog.clients.connection.brokers.BUSY_S_MAX", 0.01)
 def test_ctrl_c_anywhere_leaves_the_admin_usable(
     cluster: Cluster, admin: Admin, topic: str
 ) -> None:

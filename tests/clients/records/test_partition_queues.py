@@ -9,7 +9,7 @@ from uuid import UUID
 import pytest
 
 from raftlog.base.codes import Code
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.librdkafka_producer.file_check import Limits
 from raftlog.clients.records.librdkafka_producer.topics import Layout, Topic
 from raftlog.clients.records.shared_producer.delivery import Delivery, Format

@@ -20,7 +20,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from raftlog import Admin, ClientError, InvalidArgument, NotFound, RecordFile, Refused, Unreachable
-from raftlog.clients.client.progress import Progress
+from raftlog.clients.connection.progress import Progress
 from raftlog.clients.records.record import Record
 from raftlog.testing import Cluster
 

@@ -27,7 +27,7 @@ from django.utils.datastructures import MultiValueDict
 
 import raftlog
 from raftlog import Admin, ClientError, InvalidArgument, NotFound, Record, Unreachable
-from raftlog.clients.client.deadlines import TimeLimit
+from raftlog.clients.connection.deadlines import TimeLimit
 from raftlog.clients.records import kept_schemas
 from raftlog.clients.records.schemas.registry import SchemaRegistry
 from raftlog.testing import Cluster

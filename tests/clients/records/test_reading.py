@@ -21,7 +21,7 @@ from raftlog import Admin, ClientError, NotFound, Unreachable
 from raftlog.base.codes import ApiKey
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol import batches
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher import fetcher, unpacking
 from raftlog.clients.records.record import Record
 from raftlog.clients.records.record_reader import membership, reader

@@ -20,8 +20,8 @@ import pytest
 from opentelemetry import trace
 
 from raftlog import Admin, InvalidArgument, NotFound, Record, RecordFile, Refused, Unreachable
-from raftlog.clients.client.topic_changes import TopicChanges
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.topic_changes import TopicChanges
+from raftlog.clients.connection.wire import WireClient
 from raftlog.clients.records.librdkafka_producer.partitioners import librdkafka_partition
 from raftlog.clients.records.record import JobRecord
 from raftlog.testing import Cluster

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from raftlog_cli.commands.records.printer import coloured_json
 from raftlog_cli.commands.records.produce import parse_headers
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.record_reader.filters import compile_filter
 from raftlog.clients.records.text.input import lines_from, opened
 from raftlog.clients.records.text.input_formats import (

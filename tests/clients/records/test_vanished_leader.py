@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from raftlog import Admin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.lookups import TRANSACTION
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.lookups import TRANSACTION
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.runtime.writer import TransactionalWriter
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S

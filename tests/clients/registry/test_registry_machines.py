@@ -13,9 +13,9 @@ import pytest
 from raftlog import Admin
 from raftlog.base.errors import ErrorCode
 from raftlog.base.protocol.apis import ApiKey
-from raftlog.clients.client.async_brokers import AsyncBrokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.async_brokers import AsyncBrokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.embedded import EmbeddedRegistry
 from raftlog.clients.registry.topic import Topic
 from raftlog.testing import Cluster

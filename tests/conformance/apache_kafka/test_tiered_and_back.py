@@ -27,9 +27,9 @@ from raftlog.base.config.loading import load
 from raftlog.base.ids import REMOTE_METADATA_TOPIC
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.slices import at_once
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.login import ClientLogin
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.login import ClientLogin
+from raftlog.clients.connection.wire import WireClient
 from raftlog.node.core.archive import records
 from raftlog.node.core.archive.merging import is_merged
 from raftlog.node.core.archive.objects import INDEXES, MANIFEST, Indexes, Manifest, key_of

@@ -18,7 +18,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from raftlog import Admin, ClientError, Reject, work
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
 from tests.kafka_node import JAVA, running_kafka

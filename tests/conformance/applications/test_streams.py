@@ -33,7 +33,7 @@ from flights_demo.flights import Event, events, package_directory
 from matrix.programs import JVM
 from matrix.reference import Reference
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from tests.seeds import sized
 from tests.waiting import WAIT_S, eventually
 

@@ -25,9 +25,9 @@ from starlette.testclient import TestClient
 from raftlog import Admin
 from raftlog.base.errors import StoreFull
 from raftlog.clients.children.processes import raftlog_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.node.core.archive.restore_points import RESTORE_POINTS
 from raftlog.node.storage.stores.directory import DirectoryStore
 from raftlog.ops.console.server import make_app

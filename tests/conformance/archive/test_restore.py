@@ -28,8 +28,8 @@ from raftlog.base.protocol.batches import iterate_headers
 from raftlog.base.slices import at_once
 from raftlog.base.system import files
 from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.progress import Progress
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.progress import Progress
 from raftlog.node.core.archive import owners, state
 from raftlog.node.core.archive.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.node.core.archive.envelope import pack, unpack

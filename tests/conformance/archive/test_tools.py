@@ -18,8 +18,8 @@ from raftlog.base.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.base.protocol.batches import Compression, Record
 from raftlog.base.slices import at_once
 from raftlog.clients.admin.queries.records import PartitionClient
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher import fetcher
 from raftlog.clients.records.record_reader.reader import Reader
 from raftlog.node.core.archive.segments import RemoteSegment, SegmentState

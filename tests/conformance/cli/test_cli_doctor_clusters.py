@@ -14,8 +14,8 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import wall_ms
 from raftlog.base.version import RELEASE
 from raftlog.clients.admin.queries.groups import commit_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.ops.doctor import reading as doctor_reading
 from raftlog.ops.doctor.checks import examine
 from raftlog.ops.doctor.diagnosis import jobs_and_diagnosis

@@ -15,8 +15,8 @@ from raftlog.base.errors import StorageError
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Compression, Record
 from raftlog.clients.admin.queries.records import PartitionClient
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.node.storage.stores.directory import DirectoryStore
 from raftlog.ops.datadir import full_disk, uploads
 from raftlog.ops.doctor import diagnosis

@@ -18,8 +18,8 @@ from test_cli_up import event, start_up, stop_up
 
 from raftlog.clients.admin.moves import balance
 from raftlog.clients.admin.queries.reassignments import list_ongoing
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
 from tests.waiting import eventually

@@ -15,7 +15,7 @@ from command_line import CommandLine, options_for, output, refusal, unique
 from raftlog_cli.commands.records.produce_input import Input
 
 import raftlog
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from tests.in_process import run_here
 from tests.waiting import eventually
 

@@ -22,9 +22,9 @@ from raftlog_cli.main import run
 from raftlog import Admin
 from raftlog.base import compiled
 from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.nodes.joining import add_node
 from raftlog.ops.local.ports import free_ports
 from tests.waiting import PATIENT, WAIT_S, eventually

@@ -29,7 +29,7 @@ from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
 from registries import APICURIO_VARIABLE, apicurio, small_registry
 
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.embedded import start_registry, stopping_registries
 from raftlog.clients.registry.formats.protobuf import Protobuf
 from raftlog.ops.local.security.authority import Authority

@@ -18,8 +18,8 @@ from raftlog.base.ids import TopicPartition, format_uuid
 from raftlog.base.protocol.batches import Compression, Record, decode_batch, encode_batch
 from raftlog.clients.admin.queries.offsets import delete_records
 from raftlog.clients.admin.queries.records import PartitionClient
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.node.server.metrics.families import FIGURES
 from raftlog.testing import Cluster
 

@@ -32,8 +32,8 @@ from raftlog_cli.common_options import Given
 from starlette.testclient import TestClient
 
 from raftlog import Admin, NotAuthorized, Record
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.embedded import stopping_registries
 from raftlog.node.server.run import DENIALS_FILE
 from raftlog.ops.console.queries import Limits

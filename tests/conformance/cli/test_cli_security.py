@@ -13,7 +13,7 @@ from command_line import CommandLine, produce
 from raftlog_cli.commands.records import consume
 
 from raftlog.base.protocol.principals import Principal
-from raftlog.clients.client import session
+from raftlog.clients.connection import session
 from raftlog.clients.records.consuming import COMMAND
 from raftlog.node.server.dispatch.router import Router
 from raftlog.testing import Cluster

@@ -13,7 +13,7 @@ from raftlog_cli.commands.topics import changes
 
 from raftlog import Admin
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.consuming import COMMAND, ConsumeOptions
 from raftlog.clients.records.record_reader.reader import Reader, Selection
 from raftlog.clients.records.text.output_formats import compile_format

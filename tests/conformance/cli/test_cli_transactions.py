@@ -14,8 +14,8 @@ from command_line import CommandLine, raftlog, unique
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.clients.admin.queries.transactions import open_transactions
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from tests.waiting import eventually
 
 WAIT_S = 60.0

@@ -23,8 +23,8 @@ from raftlog.base.protocol.repair_requests import ScrubAction
 from raftlog.base.slices import at_once
 from raftlog.clients.admin import losses, scrubbing
 from raftlog.clients.admin.queries.scrubs import send_scrub
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.records import SCHEMA, Key, StoredSchema, encode_key, encode_value
 from raftlog.clients.registry.state import State
 from raftlog.node.broker.repair import scheduler

@@ -25,7 +25,7 @@ from page_forms import hidden_in
 from registries import small_registry
 from starlette.testclient import TestClient
 
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.embedded import start_registry, stopping_registries
 from raftlog.ops.console.server import make_app
 from raftlog.ops.local.up.lazy_console import open_lazily

@@ -14,7 +14,7 @@ from confluent_kafka import Producer
 from page_forms import hidden_in
 from starlette.testclient import TestClient
 
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.page import path_part
 from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster

@@ -15,8 +15,8 @@ from command_line import unique
 from confluent_kafka import Consumer, Producer
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.page import path_part
 from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster

@@ -18,8 +18,8 @@ from matrix.outcome import wait_for
 from starlette.testclient import TestClient
 
 from raftlog import Admin, Record, work
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.embedded import start_registry, stopping_registries
 from raftlog.ops.console.differences import Line, differences
 from raftlog.ops.console.server import make_app

@@ -20,8 +20,8 @@ from starlette.testclient import TestClient
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.shares import set_share_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.page import path_part
 from raftlog.ops.console.server import make_app
 from tests.waiting import eventually

@@ -12,7 +12,7 @@ from starlette.testclient import TestClient
 
 from raftlog import Admin
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.pages.live import RECORDS_PER_POLL, notes_on_removed
 from raftlog.ops.console.server import make_app
 

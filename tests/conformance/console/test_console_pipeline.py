@@ -23,8 +23,8 @@ from raftlog import Admin, Record
 from raftlog.base.ids import SINK_MARK, SQL_MARK, WINDOW_HEADER, TopicPartition
 from raftlog.base.text.passwords import without_login
 from raftlog.clients.admin.holdups import Holdup
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.cluster import Answer
 from raftlog.ops.console.map.boxes import Box, boxes_of, broken_steps
 from raftlog.ops.console.map.survey import Samples, Waits, rates_of, still_groups, survey
@@ -34,14 +34,14 @@ from raftlog.ops.doctor.checks.jobs import check_jobs
 from raftlog.ops.doctor.facts import Facts
 from raftlog.ops.doctor.findings import Finding, Level
 from raftlog.ops.doctor.job_description import WITHHELD, describe_job, permitted_gaps, problems_of
+from raftlog.pipelines.job_state import status
+from raftlog.pipelines.job_state.gaps import Gap
+from raftlog.pipelines.job_state.links import Destination, Difference, Link
+from raftlog.pipelines.job_state.owners import Pipeline, Role
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import Run, with_variable_names
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.redaction import Redaction, without_strings
-from raftlog.pipelines.pipeline import status
-from raftlog.pipelines.pipeline.gaps import Gap
-from raftlog.pipelines.pipeline.links import Destination, Difference, Link
-from raftlog.pipelines.pipeline.owners import Pipeline, Role
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import Run, with_variable_names
 from raftlog.testing import Cluster
 from tests.browser import CHROMIUM, QUIET, needs_chromium
 from tests.in_process import run_here

@@ -11,8 +11,8 @@ import pytest
 from command_line import Served, unique
 from starlette.testclient import TestClient
 
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.server import make_app
 from tests.manual_pages import ROOT
 

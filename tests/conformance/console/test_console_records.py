@@ -16,7 +16,7 @@ from registries import small_registry
 from starlette.testclient import TestClient
 
 from raftlog import Admin, Reject, work
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
 

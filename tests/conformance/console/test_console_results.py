@@ -18,7 +18,7 @@ from playwright.sync_api import Page, expect, sync_playwright
 from raftlog_cli.commands.console import listening
 
 from raftlog import Admin, Record, Reject, work
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.pages import current_rows
 from raftlog.ops.console.server import make_app
 from raftlog.ops.console.serving import make_server

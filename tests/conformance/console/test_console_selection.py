@@ -15,7 +15,7 @@ from command_line import TIMEOUT_S, Served, unique
 from confluent_kafka import Producer
 from starlette.testclient import TestClient
 
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console import csv_files
 from raftlog.ops.console.server import make_app
 from raftlog.ops.console.typed_times import parse_typed_time

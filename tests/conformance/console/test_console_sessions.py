@@ -12,7 +12,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from raftlog import Admin
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console import accounts
 from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster

@@ -22,8 +22,8 @@ from starlette.testclient import TestClient
 from raftlog import Admin, Record
 from raftlog.base.system.processes import Process, start_child
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console import queries
 from raftlog.ops.console.accounts import UserSession
 from raftlog.ops.console.cluster import Busy

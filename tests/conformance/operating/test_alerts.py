@@ -19,8 +19,8 @@ from confluent_kafka import Producer
 from operating.prometheus_programs import ask, running_prometheus
 
 from raftlog import Admin
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.web import listen
 from raftlog.ops.chaos.cluster import ChaosCluster
 from raftlog.ops.doctor.metrics import JobMetricsServer

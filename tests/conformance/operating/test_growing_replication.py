@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.ops.doctor import directory
 from raftlog.ops.local.files.node_files import cluster_settings
 from raftlog.ops.local.growth import has_unchosen_replication

@@ -14,7 +14,7 @@ from clusters.local_cluster import LocalCluster
 from command_line import CommandLine, produce
 from raftlog_cli.main import run
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.files.node_files import prepare_data_directory, read_properties
 from tests.waiting import eventually
 

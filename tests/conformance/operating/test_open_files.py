@@ -17,8 +17,8 @@ import pytest
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Compression, Record
 from raftlog.clients.admin.queries.records import PartitionClient
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.ports import free_ports
 from tests.in_process import run_here
 from tests.waiting import eventually

@@ -20,13 +20,13 @@ from raftlog_cli.commands.local.status_jobs import jobs_view
 from starlette.testclient import TestClient
 
 from raftlog import Admin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.web import listen
 from raftlog.ops.console.server import make_app
 from raftlog.ops.doctor.findings import Level
 from raftlog.ops.doctor.metrics import JobMetricsServer
-from raftlog.pipelines.pipeline import status
+from raftlog.pipelines.job_state import status
 from raftlog.testing import Cluster
 from raftlog.types import Difference, JobStatus
 from tests.waiting import eventually

@@ -16,7 +16,7 @@ from confluent_kafka import KafkaError, Producer
 
 from raftlog import Admin
 from raftlog.clients.children.processes import raftlog_command
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.delivery_problems import why_no_answer
 from raftlog.ops.local.ports import free_ports
 from tests.conformance.services.containers import hold, what_is_missing

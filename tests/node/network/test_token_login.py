@@ -20,7 +20,7 @@ from joserfc.jwk import ECKey, KeySet
 
 from raftlog.base.config.security import SecuritySettings
 from raftlog.base.errors import ConfigError
-from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.connection.login import ClientLogin
 from raftlog.node.network.security.sasl_client import LoginFailed
 from raftlog.node.network.security.token_login import TokenClient
 from raftlog.testing import Cluster

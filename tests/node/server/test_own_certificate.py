@@ -13,7 +13,7 @@ from cryptography import x509
 from raftlog_cli.main import run
 
 from raftlog.base.config.loading import load
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.node.server.own_certificate import Flaw, flaws_of
 from raftlog.ops.doctor.checks import examine
 from raftlog.ops.doctor.facts import Broker, Facts

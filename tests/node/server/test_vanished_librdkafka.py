@@ -13,7 +13,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, libversion
 
 from raftlog import Admin
-from raftlog.clients.client.errors import Refused
+from raftlog.clients.connection.errors import Refused
 from raftlog.node.server.apis.vanished_brokers import follows_redirects
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S, catch_up, eventually

@@ -16,7 +16,7 @@ import pytest
 from raftlog_cli.main import run
 from raftlog_cli.terminal.chaos_view import sparkline
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.ops.chaos import report, scenario, scenario_files
 from raftlog.ops.chaos.checking import histories
 from raftlog.ops.chaos.cluster import ChaosCluster, recovery_points

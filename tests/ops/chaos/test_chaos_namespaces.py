@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from raftlog.base.system.namespaces import what_is_missing
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.chaos.links import (
     BROKER_PORT,
     CLIENTS,

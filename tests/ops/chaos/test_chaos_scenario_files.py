@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from raftlog_cli.commands.docs import read_page
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.chaos.options import make_options
 from raftlog.ops.chaos.scenario import ACTIONS, random_rounds
 from raftlog.ops.chaos.scenario_files import keys_of, load_all, parse

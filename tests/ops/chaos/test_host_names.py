@@ -13,7 +13,7 @@ from clusters.local_cluster import Node
 from clusters.separate_machines import NODE_IDS, SeparateMachines, Switch
 
 from raftlog.clients.admin.queries.quorum import describe_quorum
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.chaos.namespaces import address_of
 from tests.waiting import eventually
 

@@ -9,8 +9,8 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.cluster import Answer, Cluster, Workers
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from raftlog.pipelines.pipeline.group_verdict import group_verdict
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.order import broken_first
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus
+from raftlog.pipelines.job_state.group_verdict import group_verdict
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.order import broken_first
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus
 
 
 @pytest.mark.parametrize(

@@ -21,8 +21,8 @@ from raftlog_cli.command import CommandSession
 from starlette.requests import Request
 
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.text.record_types import Consumed
 from raftlog.ops.console import reading
 from raftlog.ops.console.accounts import Accounts, needs_key

@@ -6,7 +6,7 @@ import pyarrow as pa
 import pytest
 
 from raftlog.clients.admin.group_results import GroupDescription, GroupPartition
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.console.fields import cells_of, change_columns, change_in
 from raftlog.ops.console.lags import History
 from raftlog.ops.console.query_process import csv_of

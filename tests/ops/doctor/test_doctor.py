@@ -59,11 +59,11 @@ from raftlog.ops.doctor.facts import (
 from raftlog.ops.doctor.findings import Finding, Level, listed
 from raftlog.ops.doctor.growth import unlimited_topics
 from raftlog.ops.doctor.survey import read_quorum
-from raftlog.pipelines.pipeline.evidence import Evidence, JobEvidence
-from raftlog.pipelines.pipeline.problems import Cause
-from raftlog.pipelines.pipeline.problems import Problem as JobProblem
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.verdict import verdict
+from raftlog.pipelines.job_state.evidence import Evidence, JobEvidence
+from raftlog.pipelines.job_state.problems import Cause
+from raftlog.pipelines.job_state.problems import Problem as JobProblem
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.verdict import verdict
 
 GIB = 1 << 30
 HOUR_S = 3600.0

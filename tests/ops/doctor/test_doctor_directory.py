@@ -12,7 +12,7 @@ import pytest
 
 from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.clients.admin.queries.offsets import OffsetAt
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.core.metadata import records as r
 from raftlog.node.quorum.membership.identity import StoredIdentity
 from raftlog.node.storage.side_files.checkpoints import MetaProperties, format_partition_metadata

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.web import listen
 from raftlog.ops.doctor.findings import Diagnosis, Finding, Level
 from raftlog.ops.doctor.metrics import SUBJECTS_MAX, JobMetrics, JobMetricsServer

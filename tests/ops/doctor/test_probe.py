@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.doctor.connections import AnsweringBrokers
 from raftlog.ops.doctor.facts import Broker
 

@@ -13,7 +13,7 @@ from raftlog.base.protocol.health_report import DiskReport, FaultReport, HealthR
 from raftlog.base.protocol.history import Why
 from raftlog.clients.admin.evidence import SILENT, Absence, Evidence
 from raftlog.clients.admin.faults import faults_in
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.node.core.metadata.entities import FaultKind
 from raftlog.ops.doctor.checks import examine
 from raftlog.ops.doctor.connections import AnsweringBrokers

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from raftlog.base.system.service_manager import HAS_SYSTEMD
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.node.core.archive.owners import ALL_BROKERS, Link, Token
 from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.node.storage.archive.archived_cluster import add_link

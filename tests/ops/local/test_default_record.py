@@ -14,8 +14,8 @@ import pytest
 
 import raftlog
 from raftlog.base.system.locks import try_lock
-from raftlog.clients.client import default_address, default_cluster, session
-from raftlog.clients.client.default_address import RECORD_FILE, RunningCluster, running_cluster
+from raftlog.clients.connection import default_address, default_cluster, session
+from raftlog.clients.connection.default_address import RECORD_FILE, RunningCluster, running_cluster
 from raftlog.ops.local.ports import free_ports
 from raftlog.ops.local.up import default_record
 from raftlog.ops.local.up.up import Observer, Ready, Stop, open_cluster, run_cluster

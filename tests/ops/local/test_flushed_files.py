@@ -25,7 +25,7 @@ def unflushed(monkeypatch: pytest.MonkeyPatch) -> Unflushed:
         found = os.fstat(fd)
         sizes[found.st_ino] = found.st_size
 
-    for module in ("base.system.files", "clients.client.files", "node.storage.disk.files"):
+    for module in ("base.system.files", "clients.connection.files", "node.storage.disk.files"):
         monkeypatch.setattr(f"raftlog.{module}.sync_file", note)
 
     def find(directory: Path) -> list[str]:

@@ -12,9 +12,9 @@ import pytest
 
 from raftlog import Admin
 from raftlog.clients.admin.queries.cluster import machines_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.files.machine_files import configs_in, machine_in
 from raftlog.ops.local.files.node_files import log_directories, read_properties
 from raftlog.ops.local.nodes import joining

@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.core.archive.last_stop import LAST_STOP_FILE, REFUSED, LastStop
 from raftlog.ops.local.files.node_files import config_of
 from raftlog.ops.local.up.last_uploads import LastUploads

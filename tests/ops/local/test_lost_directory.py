@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.ports import free_ports
 from raftlog.ops.local.up.running import LOCK_FILE, RUNNING_FILE, locked
 from raftlog.ops.local.up.supervisor import NodeProcess, NodeState, Supervisor

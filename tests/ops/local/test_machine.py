@@ -18,7 +18,7 @@ from raftlog.base.errors import StorageError
 from raftlog.base.system.service_manager import HAS_SYSTEMD
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.children.processes import kill_processes
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.ops.datadir.migration import Examined
 from raftlog.ops.doctor.diagnosis import diagnose_directory
 from raftlog.ops.local.files.machine_files import checked_configs, configs_in, start_command

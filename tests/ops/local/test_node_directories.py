@@ -11,7 +11,7 @@ import pytest
 from raftlog_cli.main import run
 from raftlog_cli.terminal.output import print_warning
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.files.moved_paths import correct_paths, correct_paths_of_node
 from raftlog.ops.local.files.node_files import (
     cluster_settings,

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.ops.local.ports import HOST, free_ports
 from raftlog.ops.local.up.cluster_files import check_port
 

@@ -10,7 +10,7 @@ import pytest
 from raftlog_cli.main import run
 
 from raftlog.base.system import locks
-from raftlog.clients.client.errors import ClientError, Unreachable
+from raftlog.clients.connection.errors import ClientError, Unreachable
 from raftlog.node.storage.disk.files import OsFiles, is_locked
 from raftlog.ops.local.files.node_files import config_of
 from raftlog.ops.local.up import running, side_services

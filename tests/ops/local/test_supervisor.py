@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.up import supervisor as module
 from raftlog.ops.local.up.running import locked
 from raftlog.ops.local.up.supervisor import (

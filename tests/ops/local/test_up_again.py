@@ -17,7 +17,7 @@ from raftlog_cli.commands.local import up as up_module
 from raftlog_cli.main import run
 
 from raftlog.base.config.loading import load
-from raftlog.clients.client.files import keeping_owner
+from raftlog.clients.connection.files import keeping_owner
 from raftlog.node.quorum.repair.recovery import write_recovered_log
 from raftlog.node.quorum.repair.stored_log import StoredLog
 from raftlog.node.quorum.voter_set import Address, Member, VoterSet

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.up.running import RESTORE_FOLDER
 from raftlog.ops.restore.target_directory import HARMLESS, HELD_CONFIG, filling
 

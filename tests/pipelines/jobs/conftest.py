@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.testing import Cluster
 from tests.pipelines.jobs.capture.fixtures import template_of
 

@@ -8,10 +8,10 @@ from collections.abc import Callable
 from raftlog_cli.commands.jobs.tasks import task_of
 from raftlog_cli.common_options import Given
 
+from raftlog.pipelines.job_state.questions import ids_in
 from raftlog.pipelines.jobs.runtime.health import Health
 from raftlog.pipelines.jobs.runtime.job_file import Job, Value
 from raftlog.pipelines.jobs.runtime.work import Decisions, PossibleLoss, WorkReport
-from raftlog.pipelines.pipeline.questions import ids_in
 
 ATTEMPT_S_MAX = 120
 

@@ -11,11 +11,12 @@ from raftlog_cli.commands.jobs.tasks import checked_file, task_of
 from raftlog_cli.common_options import Given
 
 from raftlog import Admin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Transient
-from raftlog.clients.client.files import replace_file
-from raftlog.clients.client.profiles import Profile, Profiles, write_profiles
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Transient
+from raftlog.clients.connection.files import replace_file
+from raftlog.clients.connection.profiles import Profile, Profiles, write_profiles
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.credentials import following_credentials
 from raftlog.pipelines.jobs.runtime.failures import crash_of, failure_of
 from raftlog.pipelines.jobs.runtime.job_file import Job
@@ -23,7 +24,6 @@ from raftlog.pipelines.jobs.runtime.redaction import Redaction
 from raftlog.pipelines.jobs.runtime.standby import Election
 from raftlog.pipelines.jobs.runtime.work import OnReport, OtherSource, Task, WorkReport
 from raftlog.pipelines.jobs.runtime.writer import TransactionalWriter
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S, eventually
 

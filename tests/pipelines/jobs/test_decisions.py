@@ -12,11 +12,11 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog import Admin
+from raftlog.pipelines.job_state.positions import Loss, Reason
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.jobs.mirror.topics import MirroredPartition
 from raftlog.pipelines.jobs.runtime.consent import Consent, Incident, incident_of
 from raftlog.pipelines.jobs.runtime.work import Decisions, WorkReport
-from raftlog.pipelines.pipeline.positions import Loss, Reason
-from raftlog.pipelines.pipeline.problems import Cause
 from raftlog.testing import Cluster
 
 from .deciding import Attempts, ids_of

@@ -9,15 +9,15 @@ import pytest
 
 from raftlog import Admin, Record
 from raftlog.base.lateness import Delay
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.pipelines.job_state import waits
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import read_status
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.observed import Observed
 from raftlog.pipelines.jobs.runtime.runner import Reporter
 from raftlog.pipelines.jobs.runtime.work import Task, WorkReport
-from raftlog.pipelines.pipeline import waits
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import read_status
 from raftlog.testing import Cluster
 
 

@@ -16,21 +16,21 @@ import pytest
 
 from raftlog.base.codes import Code
 from raftlog.clients.admin.acls import Acl
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.rights_advice import how_to_allow
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.rights_advice import how_to_allow
+from raftlog.clients.connection.session import Session
 from raftlog.node.network.security.sasl_client import LoginFailed
 from raftlog.ops.doctor import denials
 from raftlog.ops.doctor.checks.job_fixes import fixes_of
 from raftlog.ops.doctor.facts import Facts
+from raftlog.pipelines.job_state.links import Destination, Link, label_of
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus, Run
 from raftlog.pipelines.jobs.runtime import retries
 from raftlog.pipelines.jobs.runtime.failures import explained, failure_of
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.launcher import Launcher
 from raftlog.pipelines.jobs.runtime.processes import _Child
-from raftlog.pipelines.pipeline.links import Destination, Link, label_of
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus, Run
 from tests.waiting import eventually
 
 LAKE = JobStatus(

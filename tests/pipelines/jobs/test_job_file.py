@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.pipelines.jobs.runtime.job_file import mistakes_in, names_in, read_file, read_jobs
 
 

@@ -13,11 +13,11 @@ import raftlog
 from raftlog import Admin, Refused
 from raftlog.base.ids import SINK_MARK, SQL_MARK, TopicPartition
 from raftlog.clients.admin.queries.groups import commit_offsets, commits_of
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.ops.console.pages.group import carry_out
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import StatusWriter, job_topic
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import StatusWriter, job_topic
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 

@@ -8,11 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime import runner
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.standby import LOOK_INTERVAL_S, SESSION_S
 from raftlog.pipelines.jobs.runtime.work import WorkReport
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 
 pytestmark = pytest.mark.failover
 

@@ -9,10 +9,8 @@ import pytest
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.offsets import EpochEnd
-from raftlog.clients.client.errors import InvalidArgument, Refused, Unreachable
-from raftlog.pipelines.jobs.runtime import retries
-from raftlog.pipelines.jobs.runtime.work import Fenced, PossibleLoss, PossiblyTruncated
-from raftlog.pipelines.pipeline.positions import (
+from raftlog.clients.connection.errors import InvalidArgument, Refused, Unreachable
+from raftlog.pipelines.job_state.positions import (
     Continue,
     Position,
     Reason,
@@ -21,6 +19,8 @@ from raftlog.pipelines.pipeline.positions import (
     Tail,
     check,
 )
+from raftlog.pipelines.jobs.runtime import retries
+from raftlog.pipelines.jobs.runtime.work import Fenced, PossibleLoss, PossiblyTruncated
 
 POSITION = Position(10, "a", epoch=3, last="x", caught_up_ms=1000)
 SOURCE = Source(TopicPartition("t", 0), range(5, 20))

@@ -9,8 +9,10 @@ from contextlib import contextmanager, nullcontext
 
 import pytest
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import read_status
 from raftlog.pipelines.jobs.runtime import health, runner
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.rights import reporting_problems
@@ -22,8 +24,6 @@ from raftlog.pipelines.jobs.runtime.work import (
     Work,
     WorkReport,
 )
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import read_status
 from raftlog.testing import Cluster
 from tests.waiting import eventually
 

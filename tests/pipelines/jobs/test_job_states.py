@@ -12,18 +12,18 @@ from raftlog_cli import work
 
 from raftlog import Admin, Record
 from raftlog.clients.children.kept_process import KeptProcess
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.pipelines.job_state import status
+from raftlog.pipelines.job_state.assessment import list_jobs
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import StatusWriter, as_seen_at, read_status
 from raftlog.pipelines.jobs.runtime import runner
 from raftlog.pipelines.jobs.runtime.health import STUCK_AFTER_S, Health
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.redaction import Redaction
 from raftlog.pipelines.jobs.runtime.work import Difference, WorkReport
-from raftlog.pipelines.pipeline import status
-from raftlog.pipelines.pipeline.assessment import list_jobs
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import StatusWriter, as_seen_at, read_status
 from raftlog.testing import Cluster
 
 LATE_S = STUCK_AFTER_S + 1
@@ -197,7 +197,7 @@ def test_a_job_that_is_removed_during_a_diagnosis_is_not_dead(raftlog_cluster: C
         raftlog_cluster.create_topic(status.job_topic(name), partitions=1)
     with (
         Admin(raftlog_cluster.bootstrap_servers) as admin,
-        mock.patch("raftlog.pipelines.pipeline.owners.read_statuses", read_after_removal),
+        mock.patch("raftlog.pipelines.job_state.owners.read_statuses", read_after_removal),
     ):
         (skipped,) = admin.diagnose().skipped
     assert skipped.reason.startswith("job silent: it has not reported yet")

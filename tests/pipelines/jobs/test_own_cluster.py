@@ -15,19 +15,19 @@ import pytest
 from raftlog_cli.commands.jobs.tasks import checked_file
 from raftlog_cli.common_options import Given
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.ports import free_ports
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus, Run, with_problems
+from raftlog.pipelines.job_state.status import StatusWriter, read_status, stored_status
 from raftlog.pipelines.jobs.runtime import processes
 from raftlog.pipelines.jobs.runtime.absences import Absences, Home
 from raftlog.pipelines.jobs.runtime.job_file import Job, read_file
 from raftlog.pipelines.jobs.runtime.relay import Relay, Sight
 from raftlog.pipelines.jobs.runtime.runner import run_job
 from raftlog.pipelines.jobs.runtime.work import Link, OtherSource, Task
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus, Run, with_problems
-from raftlog.pipelines.pipeline.status import StatusWriter, read_status, stored_status
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import eventually
@@ -122,7 +122,7 @@ def test_a_copy_has_topics_instead_of_links(
     assert (copy.links, copy.run.topics, copy.problems) == ((), ("readings",), (problem,))
 
     monkeypatch.setattr(
-        "raftlog.pipelines.pipeline.owners.lacking_rights", lambda _, topics, __: topics
+        "raftlog.pipelines.job_state.owners.lacking_rights", lambda _, topics, __: topics
     )
     (shown,) = (job for job in Pipeline(brokers).reports if job.name == "uplink")
     assert shown.problems[0].code is Cause.DIFFERS

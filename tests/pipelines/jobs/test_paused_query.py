@@ -12,14 +12,14 @@ from raftlog_cli.commands.records.continuous_sql import continuous_task
 
 from raftlog import Admin, ClientError
 from raftlog.clients.admin.queries.groups import stable_commits_of
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import StatusWriter
 from raftlog.pipelines.jobs.query.options import Options
 from raftlog.pipelines.jobs.runtime import paused, renewal, runner
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.work import OnReport, PossibleLoss, Task, WorkReport
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import StatusWriter
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.pipelines.jobs.deciding import Attempts

@@ -10,15 +10,15 @@ import pytest
 
 from raftlog.base.ids import MIRROR_SOURCE_CONFIG, SINK_MARK, TopicPartition
 from raftlog.clients.admin.queries.groups import commit_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.pipelines.job_state import same_work
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.reports import JobState, JobStatus, Run
+from raftlog.pipelines.job_state.status import StatusWriter, read_status
 from raftlog.pipelines.jobs.runtime.plain import reporting
 from raftlog.pipelines.jobs.runtime.removal import delete_topic, remove_job
 from raftlog.pipelines.jobs.runtime.work import Fenced, Link, PossibleLoss, Task, WorkReport
-from raftlog.pipelines.pipeline import same_work
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.reports import JobState, JobStatus, Run
-from raftlog.pipelines.pipeline.status import StatusWriter, read_status
 from raftlog.testing import Cluster
 from tests.waiting import eventually
 

@@ -22,7 +22,7 @@ from raftlog_cli.common_options import Given
 
 from raftlog.clients.children import mailbox
 from raftlog.clients.children.variables_file import VariablesFile
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.up.reload_requests import reload_runners
 from raftlog.ops.local.up.running import locked
 from raftlog.pipelines.jobs.runtime import processes

@@ -15,22 +15,22 @@ import pytest
 from raftlog_cli.commands.jobs.display import remarks_on
 
 from raftlog import Admin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotAuthorized, NotFound
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotAuthorized, NotFound
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.ports import free_ports
+from raftlog.pipelines.job_state.assessment import list_jobs
+from raftlog.pipelines.job_state.control import JobControl
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus, Request, Run
+from raftlog.pipelines.job_state.requests import UNANSWERED_MAX, Requests
+from raftlog.pipelines.job_state.status import StatusWriter, read_status
 from raftlog.pipelines.jobs.mirror.options import MirrorOptions
 from raftlog.pipelines.jobs.mirror.paused import NOT_COMPARED, measure_source
 from raftlog.pipelines.jobs.runtime import paused, relay, runner
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.removal import remove_job
 from raftlog.pipelines.jobs.runtime.work import Decisions, OnReport, Task, WorkReport
-from raftlog.pipelines.pipeline.assessment import list_jobs
-from raftlog.pipelines.pipeline.control import JobControl
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus, Request, Run
-from raftlog.pipelines.pipeline.requests import UNANSWERED_MAX, Requests
-from raftlog.pipelines.pipeline.status import StatusWriter, read_status
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.pipelines.jobs.test_job_runner import in_state
@@ -189,7 +189,7 @@ def test_a_wrong_clock_is_named_at_once(
         in_state(brokers, "skewed", "running")
         admin.pause_job("skewed")
         clock = mock.Mock(wraps=time, time=lambda: time.time() + 3600)
-        monkeypatch.setattr("raftlog.pipelines.pipeline.control.time", clock)
+        monkeypatch.setattr("raftlog.pipelines.job_state.control.time", clock)
         with pytest.raises(ClientError, match="clock is wrong by 3"):
             admin.resume_job("skewed")
         in_state(brokers, "skewed", "running")
@@ -256,7 +256,7 @@ def test_a_job_that_takes_no_requests_gets_none(brokers: Brokers, name: str, run
 def test_a_pause_without_a_runner_stays_until_the_job_is_removed(
     brokers: Brokers, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftlog.pipelines.pipeline.control.SUCCESSOR_S_MAX", 0)
+    monkeypatch.setattr("raftlog.pipelines.job_state.control.SUCCESSOR_S_MAX", 0)
     StatusWriter(brokers).write(replace(ENDED, name="down", run=Run(file="/jobs.toml")))
     assert "The pause stays" in run_here("jobs", "pause", "down", "--timeout=2", status=1)[1]
     requests = Requests(brokers, "down")
@@ -277,12 +277,12 @@ def test_a_decision_right_after_a_reload_reaches_the_new_process(
 ) -> None:
     def start_after_the_first_look(asked: Brokers) -> list[JobStatus]:
         jobs = list_jobs(asked)
-        monkeypatch.setattr("raftlog.pipelines.pipeline.control.list_jobs", list_jobs)
+        monkeypatch.setattr("raftlog.pipelines.job_state.control.list_jobs", list_jobs)
         stack.enter_context(Copy(state, "monday").running(brokers.session))
         return jobs
 
     StatusWriter(brokers).write(replace(ENDED, name=state, state=state, run=Run(file="/jobs.toml")))
-    monkeypatch.setattr("raftlog.pipelines.pipeline.control.list_jobs", start_after_the_first_look)
+    monkeypatch.setattr("raftlog.pipelines.job_state.control.list_jobs", start_after_the_first_look)
     with ExitStack() as stack:
         assert admin.resume_job(state, accept_loss=True).state == "running"
 

@@ -10,12 +10,12 @@ import pytest
 
 from raftlog.base.protocol.letter_headers import EXCEPTION_CHARS_MAX
 from raftlog.base.text.passwords import without_secrets
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.pipelines.job_state.gaps import Gap
+from raftlog.pipelines.job_state.links import Destination, Link
 from raftlog.pipelines.jobs.runtime.job_file import Job, with_variables
 from raftlog.pipelines.jobs.runtime.redaction import Redaction, real_destination
 from raftlog.pipelines.jobs.sink.destinations import published
-from raftlog.pipelines.pipeline.gaps import Gap
-from raftlog.pipelines.pipeline.links import Destination, Link
 from raftlog.pipelines.workers import logger
 from raftlog.pipelines.workers.handlers import failure_of
 

@@ -16,11 +16,15 @@ from raftlog import ClientError
 from raftlog.base.codes import Code
 from raftlog.base.protocol.batches import Record
 from raftlog.base.text.pasting import joined, tidied, to_paste
-from raftlog.clients.client.errors import Refused
+from raftlog.clients.connection.errors import Refused
 from raftlog.ops.doctor.checks.jobs import check_jobs, job_findings
 from raftlog.ops.doctor.facts import Facts
 from raftlog.ops.doctor.findings import Diagnosis
 from raftlog.ops.doctor.metrics import JobMetrics
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.problems import Cause, Level, Problem
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import KEY, decode, encode
 from raftlog.pipelines.jobs.runtime import observed
 from raftlog.pipelines.jobs.runtime.failures import explained, failure_of
 from raftlog.pipelines.jobs.runtime.health import Health
@@ -28,10 +32,6 @@ from raftlog.pipelines.jobs.runtime.paused import Paused
 from raftlog.pipelines.jobs.runtime.query_syntax import syntax_errors
 from raftlog.pipelines.jobs.runtime.work import WorkReport
 from raftlog.pipelines.jobs.verify import catching_up
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.problems import Cause, Level, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import KEY, decode, encode
 
 JOB = JobStatus(name="a", kind="sink", state="running", host="h", reported_ms=1)
 

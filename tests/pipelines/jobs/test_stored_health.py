@@ -19,16 +19,16 @@ from raftlog.base.ids import MIRROR_SOURCE_CONFIG, SINK_MARK, SQL_MARK, TopicPar
 from raftlog.clients.admin.queries.groups import commit_offsets
 from raftlog.clients.admin.queries.offsets import delete_records
 from raftlog.clients.admin.queries.shares import set_share_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.ops.doctor import reading
+from raftlog.pipelines.job_state import assessment, margins, status
+from raftlog.pipelines.job_state.gaps import note_gap
+from raftlog.pipelines.job_state.owners import Pipeline, Role
 from raftlog.pipelines.jobs.query.position import Facts, Position
 from raftlog.pipelines.jobs.runtime.health import Health
 from raftlog.pipelines.jobs.runtime.removal import remove_job
 from raftlog.pipelines.jobs.runtime.work import WorkReport
-from raftlog.pipelines.pipeline import assessment, margins, status
-from raftlog.pipelines.pipeline.gaps import note_gap
-from raftlog.pipelines.pipeline.owners import Pipeline, Role
 from raftlog.testing import Cluster
 from raftlog.types import Difference, Finding, JobStatus, Link
 from tests.in_process import run_here

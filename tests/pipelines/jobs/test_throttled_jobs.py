@@ -11,17 +11,17 @@ import pytest
 from raftlog import Admin
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.fetch import FetchLimits, fetch_partitions
-from raftlog.clients.client import throttling
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection import throttling
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.librdkafka_producer.producers import open_producer
 from raftlog.ops.doctor.checks.quota_fixes import quota_fixes
+from raftlog.pipelines.job_state.reports import Throttle
 from raftlog.pipelines.jobs.runtime.throttles import throttle_of
 from raftlog.pipelines.jobs.runtime.work import OtherSource, Task
-from raftlog.pipelines.pipeline.reports import Throttle
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.pipelines.pipeline.test_verdict_of_jobs import report
+from tests.pipelines.job_state.test_verdict_of_jobs import report
 
 VALUE = "x" * 50_000
 

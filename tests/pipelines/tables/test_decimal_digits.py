@@ -10,7 +10,7 @@ import duckdb
 import pyarrow as pa
 import pytest
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.pipelines.tables.sql.decimals.widening import with_all_digits
 
 CENTS = Decimal("0.01")

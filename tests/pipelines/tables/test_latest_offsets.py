@@ -5,7 +5,7 @@ from __future__ import annotations
 import pyarrow as pa
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.tables.table import Chunk, Cut, LatestOffsets
 

@@ -29,7 +29,7 @@ from google.protobuf.message_factory import GetMessageClass
 from pyarrow import types
 
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.formats.values import varint, zigzag
 from raftlog.clients.records.schemas.codec import Codec, IdInSubject, Schema, Unconvertible

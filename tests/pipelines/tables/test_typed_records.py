@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from raftlog import Admin, Record
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.pipelines.tables.duckdb_types import with_json
 from raftlog.pipelines.tables.typed_records import TYPES_HEADER, types_header, with_header_types
 from raftlog.pipelines.tables.writing import Rows

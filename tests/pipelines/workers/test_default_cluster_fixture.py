@@ -11,7 +11,7 @@ import pytest
 import time_machine
 
 import raftlog
-from raftlog.clients.client.profiles import Profile, Profiles, write_profiles
+from raftlog.clients.connection.profiles import Profile, Profiles, write_profiles
 from raftlog.pipelines.workers import skipped_waits
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S

@@ -27,9 +27,9 @@ from raftlog.clients.admin import holdups
 from raftlog.clients.admin.dead_letter_topics import ENABLE, TOPIC_NAME
 from raftlog.clients.admin.holdups import Holdup, Presence
 from raftlog.clients.admin.queries.groups import commit_offsets, commits_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotAuthorized
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotAuthorized
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.due_times import NOT_BEFORE
 from raftlog.ops.console.map.boxes import boxes_of
 from raftlog.ops.console.map.survey import survey
@@ -37,7 +37,7 @@ from raftlog.ops.doctor import reading
 from raftlog.ops.doctor.checks.clients import check_lag
 from raftlog.ops.doctor.facts import Facts, Queue, Reading
 from raftlog.ops.doctor.gathering import gather
-from raftlog.pipelines.pipeline.owners import Pipeline
+from raftlog.pipelines.job_state.owners import Pipeline
 from raftlog.pipelines.workers.delays import SKIP_VARIABLE, Retry
 from raftlog.pipelines.workers.handlers import Handlers
 from raftlog.pipelines.workers.ordered import member, partition, worker
@@ -689,7 +689,7 @@ def test_skipping_needs_no_right_to_the_other_topics_of_a_group(
     def hide(*_: object) -> None:
         raise NotAuthorized(Code.TOPIC_AUTHORIZATION_FAILED, "hidden")
 
-    monkeypatch.setattr("raftlog.pipelines.pipeline.skips.describe_group", hide)
+    monkeypatch.setattr("raftlog.pipelines.job_state.skips.describe_group", hide)
     command = f"raftlog groups skip-record {service.name} -p 0 --offset 0 -t"
     service.send("a")
     with service.running(handle):

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Record, encode_batch
-from raftlog.clients.client.errors import Refused
+from raftlog.clients.connection.errors import Refused
 from raftlog.clients.records.share_groups.acquired import ACCEPTED, GAP, RELEASED, RENEWED
 from raftlog.pipelines.workers.fetched_jobs import FetchedJobs
 from raftlog.pipelines.workers.locks import Job, Lock, Locks

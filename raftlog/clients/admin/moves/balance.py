@@ -16,10 +16,10 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.error_phrases import CORDONED
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.display import counted, size_text
-from raftlog.clients.client.brokers import NO_PARTITION, Brokers
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.outages import outlast
-from raftlog.clients.client.progress import OnProgress
+from raftlog.clients.connection.brokers import NO_PARTITION, Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.outages import outlast
+from raftlog.clients.connection.progress import OnProgress
 
 from ..queries.reassignments import Ongoing, alter_reassignments, list_ongoing
 from ..queries.throttles import Throttles

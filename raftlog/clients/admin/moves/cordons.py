@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from raftlog.base.ids import CORDON_OF_LEAVING
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from ..queries.configs import BROKER, DELETE, SET, Change, Resource, alter_configs, describe_configs
 

@@ -14,9 +14,9 @@ from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import counted
 from raftlog.base.text.shell import shell_command, with_options
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotFound
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotFound
+from raftlog.clients.connection.progress import OnProgress, Progress
 
 from ..queries.cluster import is_running, registered_brokers, unregister
 from ..queries.configs import BROKER, Resource, describe_configs

@@ -18,7 +18,7 @@ from zlib import crc32
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 type Assignment = Mapping[TopicPartition, tuple[int, ...]]
 # A partition, the broker that it leaves, and the one that it goes to.

@@ -7,7 +7,7 @@ from operator import index
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 if TYPE_CHECKING:
     from .placement import Assignment

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from raftlog.base.text.decoding import NotText, read_text
-from raftlog.clients.client.errors import ClientError, file_error, file_errors
+from raftlog.clients.connection.errors import ClientError, file_error, file_errors
 
 
 def read_plan(path: Path) -> list[Any]:

@@ -8,9 +8,9 @@ from itertools import combinations
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.brokers import NO_PARTITION, Brokers
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.progress import OnProgress, Progress
+from raftlog.clients.connection.brokers import NO_PARTITION, Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.progress import OnProgress, Progress
 
 from ..queries.cluster import knows_fenced_brokers, machines_of, registered_brokers
 from ..queries.log_dirs import move_to_directories

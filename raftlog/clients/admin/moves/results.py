@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Literal
 
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from ..queries.reassignments import Ongoing
 from ..queries.throttles import Throttles

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field, replace
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Unreachable
 
 from ..queries.cluster import knows_fenced_brokers, machines_of, registered_brokers
 from ..queries.log_dirs import directories_of, is_cordoned

@@ -10,11 +10,11 @@ from typing import Final
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.display import size_text
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.outages import outlast
-from raftlog.clients.client.progress import OnProgress, Progress
-from raftlog.clients.client.session import RETRY_PAUSE_S
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.outages import outlast
+from raftlog.clients.connection.progress import OnProgress, Progress
+from raftlog.clients.connection.session import RETRY_PAUSE_S
 
 from ..queries.log_dirs import replica_sizes
 from ..queries.offsets import LATEST, known_offsets, local_starts

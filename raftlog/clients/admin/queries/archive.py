@@ -13,8 +13,8 @@ from raftlog.base.protocol.archive_questions import ORDER, OWNER, ArchiveAnswer
 from raftlog.base.protocol.archive_report import CONFIG_NAME, ArchiveReport
 from raftlog.base.protocol.error_phrases import UNKNOWN_BROKER_CONFIG
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .configs import (
     BROKER,

@@ -10,9 +10,9 @@ from typing import Any, Final
 from raftlog.base.codes import ApiKey
 from raftlog.base.ids import MACHINE_CONFIG_PREFIX
 from raftlog.clients.admin.queries.quorum import describe_controllers
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import CLIENT_SOFTWARE, check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import CLIENT_SOFTWARE, check
 
 from .configs import BROKER, RESOURCE_TYPES, SOURCES, Resource, describe_configs
 

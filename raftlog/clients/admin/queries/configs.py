@@ -8,11 +8,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.text.numbers import config_value
 from raftlog.base.text.times import NUMBER_LENGTH_MAX
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused, as_invalid_argument
-from raftlog.clients.client.parallel import in_parallel
-from raftlog.clients.client.topic_changes import TopicChanges
-from raftlog.clients.client.wire import check, error_of
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import (
+    ClientError,
+    InvalidArgument,
+    Refused,
+    as_invalid_argument,
+)
+from raftlog.clients.connection.parallel import in_parallel
+from raftlog.clients.connection.topic_changes import TopicChanges
+from raftlog.clients.connection.wire import check, error_of
 
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftlog.base.codes import ApiKey
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import Refused
-from raftlog.clients.client.wire import CLIENT_SOFTWARE, error_of
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import Refused
+from raftlog.clients.connection.wire import CLIENT_SOFTWARE, error_of
 
 # Version 0 of UpdateFeatures has neither unsafe downgrades nor validate_only.
 UPGRADE_TYPES_VERSION: Final = 1

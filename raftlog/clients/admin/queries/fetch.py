@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 from raftlog.base.codes import ApiKey
 from raftlog.base.ids import NO_NODE, TopicPartition
-from raftlog.clients.client.brokers import Brokers, Leaders
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.lookups import BY_NAME_VERSION_MAX
-from raftlog.clients.client.wire import check, error_of
+from raftlog.clients.connection.brokers import Brokers, Leaders
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.lookups import BY_NAME_VERSION_MAX
+from raftlog.clients.connection.wire import check, error_of
 
 from .partitions import grouped
 

@@ -12,10 +12,10 @@ from raftlog.base.codes import ApiKey, Code
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import MIRROR_MARK, NO_LEADER_EPOCH, SINK_MARK, WORKER_MARK, TopicPartition
 from raftlog.base.protocol.acls import Operation
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.parallel import in_parallel
-from raftlog.clients.client.wire import check, error_of
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.parallel import in_parallel
+from raftlog.clients.connection.wire import check, error_of
 
 from ..group_results import GroupDescription, GroupSummary, Member
 from .names import state_name

@@ -11,9 +11,9 @@ import msgspec
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.protocol.history import EARLIEST, LATEST, VERSION, ClusterEvent
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NoAnswer, Refused, Unreachable
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NoAnswer, Refused, Unreachable
+from raftlog.clients.connection.wire import check
 
 from .cluster import is_raftlog
 

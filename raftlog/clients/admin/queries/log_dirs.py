@@ -8,9 +8,9 @@ from typing import Any
 
 from raftlog.base.codes import ApiKey
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import Refused
-from raftlog.clients.client.wire import check, error_of
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import Refused
+from raftlog.clients.connection.wire import check, error_of
 
 from .partitions import grouped
 

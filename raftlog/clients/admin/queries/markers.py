@@ -11,8 +11,8 @@ from typing import Final
 
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.brokers import Brokers, Leaders
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers, Leaders
+from raftlog.clients.connection.errors import ClientError
 
 from .fetch import FetchedPartition, FetchLimits, fetch_partitions
 

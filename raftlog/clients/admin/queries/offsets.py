@@ -7,11 +7,11 @@ from typing import Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.brokers import RETRIABLE_CODES, Brokers, Leaders
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.lookups import EARLIEST as EARLIEST
-from raftlog.clients.client.lookups import LATEST as LATEST
-from raftlog.clients.client.wire import error_of
+from raftlog.clients.connection.brokers import RETRIABLE_CODES, Brokers, Leaders
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.lookups import EARLIEST as EARLIEST
+from raftlog.clients.connection.lookups import LATEST as LATEST
+from raftlog.clients.connection.wire import error_of
 
 from .partitions import grouped, partitions_in, topics_with
 

@@ -10,12 +10,12 @@ from raftlog.base.codes import Code
 from raftlog.base.grouping import grouped as grouped
 from raftlog.base.ids import REMOTE_METADATA_TOPIC, TopicPartition
 from raftlog.base.text.times import NUMBER_LENGTH_MAX
-from raftlog.clients.client.errors import InvalidArgument, NotFound
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.errors import InvalidArgument, NotFound
+from raftlog.clients.connection.wire import check
 
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
-    from raftlog.clients.client.brokers import Brokers
+    from raftlog.clients.connection.brokers import Brokers
 
 PARTITIONS_MAX: Final = 1_000_000  # In one range, so that a typing error does not fill the memory.
 NAME_LENGTH_MAX: Final = 249

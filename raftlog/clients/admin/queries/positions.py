@@ -9,10 +9,10 @@ from raftlog.base.codes import ApiKey
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.log_ends import DEBUGGING_REPLICA, LogEnd
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import limited, until
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.parallel import in_parallel
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import limited, until
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.parallel import in_parallel
 
 from .offsets import LATEST
 from .partitions import partitions_in, topics_with

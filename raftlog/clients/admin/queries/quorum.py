@@ -10,12 +10,12 @@ from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import METADATA_TOPIC
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import InvalidArgument, Refused
-from raftlog.clients.client.wire import WireClient, check
+from raftlog.clients.connection.errors import InvalidArgument, Refused
+from raftlog.clients.connection.wire import WireClient, check
 
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
-    from raftlog.clients.client.brokers import Brokers
+    from raftlog.clients.connection.brokers import Brokers
 
 # DescribeQuorum has directory ids and addresses from this version on.
 DIRECTORIES_VERSION: Final = 2

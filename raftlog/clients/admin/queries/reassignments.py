@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import check, error_of
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import check, error_of
 
 from .partitions import grouped
 

@@ -19,16 +19,16 @@ from raftlog.base.protocol.batches import (
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.clients.admin.queries.offsets import epoch_ends, list_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.lookups import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.lookups import (
     BY_NAME_VERSION_MAX,
     EARLIEST,
     FETCH_WAIT_MS,
     LATEST,
     produce_request,
 )
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.wire import check
 
 FETCH_LIMITS: Final = FetchLimits(
     partition_bytes_max=1 << 20, response_bytes_max=1 << 20, wait_ms=FETCH_WAIT_MS

@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Sequence
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicName
 from raftlog.base.protocol.acls import Operation
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.lookups import metadata_request
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.lookups import metadata_request
 
 
 def lacking_rights(

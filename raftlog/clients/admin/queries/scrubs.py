@@ -8,10 +8,10 @@ from typing import Final
 from raftlog.base.codes import ApiKey
 from raftlog.base.protocol.repair_requests import VERSION, ScrubAction
 from raftlog.base.protocol.scrub_report import CONFIG_NAME, ScrubReport
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.parallel import in_parallel
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.parallel import in_parallel
+from raftlog.clients.connection.wire import check
 
 from .cluster import registered_brokers
 from .configs import broker_report

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition, is_waiting_topic
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import check, error_of
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import check, error_of
 
 from .groups import by_coordinator
 

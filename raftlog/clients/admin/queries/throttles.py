@@ -26,8 +26,8 @@ import msgspec
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Unreachable
 
 from .configs import (
     BROKER,

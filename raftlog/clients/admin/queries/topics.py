@@ -11,16 +11,16 @@ from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import FIXED_PARTITIONS, TopicId, TopicPartition
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import (
     AlreadyExists,
     ClientError,
     NotFound,
     Refused,
     errors_about,
 )
-from raftlog.clients.client.topic_changes import TopicChanges
-from raftlog.clients.client.wire import check, error_of
+from raftlog.clients.connection.topic_changes import TopicChanges
+from raftlog.clients.connection.wire import check, error_of
 
 from .configs import BROKER, Resource, config_values, describe_configs
 from .partitions import grouped, no_such_topic

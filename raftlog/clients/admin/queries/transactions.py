@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.lookups import TRANSACTION
-from raftlog.clients.client.wire import check, error_of
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.lookups import TRANSACTION
+from raftlog.clients.connection.wire import check, error_of
 
 from .names import state_name
 from .partitions import grouped, partitions_in

@@ -11,10 +11,10 @@ from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Any, Final, NamedTuple
 
-from raftlog.clients.client.connecting import open_connection
-from raftlog.clients.client.known_brokers import Address as Address
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.connecting import open_connection
+from raftlog.clients.connection.known_brokers import Address as Address
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import WireClient
 
 ANSWER_S_MAX: Final = 30.0  # A large answer takes long on a slow network, and a quota delays it.
 

@@ -17,10 +17,10 @@ from typing import Any, Final, NamedTuple
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_NODE, NO_UUID, TopicId, TopicPartition
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.lookups import BY_NAME_VERSION_MAX, EARLIEST, FETCH_WAIT_MS
-from raftlog.clients.client.session import RETRY_PAUSE_S, Session
-from raftlog.clients.client.wire import WireClient, error_of
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.lookups import BY_NAME_VERSION_MAX, EARLIEST, FETCH_WAIT_MS
+from raftlog.clients.connection.session import RETRY_PAUSE_S, Session
+from raftlog.clients.connection.wire import WireClient, error_of
 
 from .batch_order import Order, begins_with, check_order
 from .broker_threads import Address, BrokerThreads, Request

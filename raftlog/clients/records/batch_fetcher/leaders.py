@@ -13,11 +13,11 @@ from typing import Any, Final, NamedTuple
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.brokers import RETRIABLE_CODES
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.lookups import addresses_in, metadata_request
-from raftlog.clients.client.session import RETRY_PAUSE_S, Session
-from raftlog.clients.client.wire import error_of
+from raftlog.clients.connection.brokers import RETRIABLE_CODES
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.lookups import addresses_in, metadata_request
+from raftlog.clients.connection.session import RETRY_PAUSE_S, Session
+from raftlog.clients.connection.wire import error_of
 
 from .broker_threads import Address, BrokerThreads, Request
 

@@ -9,8 +9,8 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.clients.admin.queries.offsets import bounds_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Unreachable
 from raftlog.clients.records.text.record_types import Consumed
 
 from .unpacking import Batches

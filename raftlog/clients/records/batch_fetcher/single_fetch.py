@@ -14,10 +14,10 @@ from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.queries.fetch import FetchedPartition, FetchLimits, fetch_partitions
 from raftlog.clients.admin.queries.offsets import bounds_of
-from raftlog.clients.client.brokers import Brokers, Leaders, is_retriable
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.session import RETRY_PAUSE_S
-from raftlog.clients.client.wire import error_of
+from raftlog.clients.connection.brokers import Brokers, Leaders, is_retriable
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.session import RETRY_PAUSE_S
+from raftlog.clients.connection.wire import error_of
 from raftlog.clients.records.text.record_types import Consumed
 
 from .unpacking import Batches, DamagedBatch, unreadable

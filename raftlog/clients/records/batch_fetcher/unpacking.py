@@ -29,7 +29,7 @@ from raftlog.base.protocol.batches import (
 from raftlog.base.protocol.compression import decompress_bounded
 from raftlog.base.protocol.record_fields import read_varint
 from raftlog.base.text.shell import shell_command, with_options
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.text.record_types import Consumed
 
 from .batch_order import Order, check_order

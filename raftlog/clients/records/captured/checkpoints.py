@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Struct
 
 from raftlog.base.ids import Offset
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 VERSION: Final = 1
 

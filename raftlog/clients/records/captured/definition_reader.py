@@ -18,9 +18,9 @@ from raftlog.base.ids import (
 )
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.offsets import bounds_of, required_offsets
-from raftlog.clients.client.brokers import Brokers, Leaders, leaders_or_errors
-from raftlog.clients.client.errors import NotAuthorized, NotFound
-from raftlog.clients.client.lookups import LATEST
+from raftlog.clients.connection.brokers import Brokers, Leaders, leaders_or_errors
+from raftlog.clients.connection.errors import NotAuthorized, NotFound
+from raftlog.clients.connection.lookups import LATEST
 from raftlog.clients.records.batch_fetcher.ranges import records_in
 from raftlog.clients.records.identity import (
     Origin,

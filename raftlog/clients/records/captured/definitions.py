@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from raftlog.base.ids import DEFINITIONS_SUFFIX, Offset, TopicName
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 VERSION: Final = 1
 RENAMING_VERSION: Final = 2

@@ -23,9 +23,9 @@ from raftlog.clients.admin.queries.configs import Resource, config_values
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.clients.admin.retry_topics import retry_prefix
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotFound
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotFound
+from raftlog.clients.connection.wire import check
 
 from ..batch_fetcher.single_fetch import read_windows
 from ..identity import mirror_configs, shared_ends

@@ -10,8 +10,8 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.letter_headers import job_headers
 from raftlog.clients.admin.queries.topics import describe_topics
 from raftlog.clients.admin.retry_topics import is_later_topic
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotFound
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotFound
 
 from ..batch_fetcher.single_fetch import read_windows
 from ..text.record_types import Consumed

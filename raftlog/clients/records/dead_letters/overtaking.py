@@ -13,8 +13,8 @@ from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.admin.queries.groups import commits_of, is_ordered
 from raftlog.clients.admin.queries.offsets import known_bounds
 from raftlog.clients.admin.retry_topics import retry_prefix
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .letters import OpenLetters
 from .names import HEADER

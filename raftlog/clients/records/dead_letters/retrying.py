@@ -21,9 +21,9 @@ from raftlog.clients.admin.queries.groups import SHARE, describe_group
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.clients.admin.queries.topics import create_if_missing
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotFound, Refused
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotFound, Refused
+from raftlog.clients.connection.wire import check
 
 from ..batch_fetcher.single_fetch import UNPACKED_BYTES_MAX
 from ..text.record_types import Consumed

@@ -27,12 +27,12 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 
 from raftlog.base.system import sockets
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.connecting import has_vanished
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.known_brokers import Address
-from raftlog.clients.client.lookups import describe_cluster
-from raftlog.clients.client.session import SOCKET_TIMEOUT_S_MAX, Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.connecting import has_vanished
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.known_brokers import Address
+from raftlog.clients.connection.lookups import describe_cluster
+from raftlog.clients.connection.session import SOCKET_TIMEOUT_S_MAX, Session
 
 CHECK_EVERY_S: Final = 1.0
 CONNECTING: Final = re.compile(

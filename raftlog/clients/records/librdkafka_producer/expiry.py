@@ -18,10 +18,10 @@ from raftlog.base.text.display import duration_text, iso_time
 from raftlog.base.text.shell import shell_command
 from raftlog.base.text.spelling import Spelling
 from raftlog.clients.admin.queries.configs import BROKER, TOPIC, Resource, config_values
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import limited, until
-from raftlog.clients.client.errors import ClientError, NotFound
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import limited, until
+from raftlog.clients.connection.errors import ClientError, NotFound
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.text.input_formats import take_or_raise
 from raftlog.clients.records.text.record_types import NOW, Chunk, Part, Record, parts_of, records_in
 from raftlog.clients.records.text.rejects import RefusedLines

@@ -19,8 +19,8 @@ from raftlog.base.system.clocks import wall_ms
 from raftlog.base.text.display import iso_time
 from raftlog.base.text.spelling import Spelling
 from raftlog.clients.admin.queries.configs import BROKER, TOPIC, Resource, describe_configs
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
 from raftlog.clients.records.delivery_problems import AHEAD_MAX, BEHIND_MAX, COMPACTED, SIZE_MAX
 from raftlog.clients.records.text.record_types import ANY_PARTITION, Chunk, Record, parts_of
 

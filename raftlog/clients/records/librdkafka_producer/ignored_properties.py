@@ -87,7 +87,7 @@ def _not_for_connections(properties: Mapping[str, str]) -> dict[str, str]:
     if not properties:  # Commands start faster without these imports.
         return {}
     from raftlog.base.config.node import KEYS
-    from raftlog.clients.client.properties import DECISIVE
+    from raftlog.clients.connection.properties import DECISIVE
 
     def is_used(name: str) -> bool:
         is_for_tls = name.startswith("ssl.") and name in KEYS

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Final
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 PROPERTY: Final = "partitioner"  # librdkafka's name in the client properties.
 DEFAULT: Final = "librdkafka"

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.codes import ApiKey
 from raftlog.base.extras import needed_for
-from raftlog.clients.client.deadlines import limited
-from raftlog.clients.client.session import TIMEOUT_S_DEFAULT, Session, silent_logger
+from raftlog.clients.connection.deadlines import limited
+from raftlog.clients.connection.session import TIMEOUT_S_DEFAULT, Session, silent_logger
 
 from .partitioners import choose_partitioner
 

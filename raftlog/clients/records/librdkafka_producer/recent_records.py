@@ -15,11 +15,11 @@ from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.clients.admin.queries.offsets import offsets_at
 from raftlog.clients.admin.queries.rights import lacking_rights
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.deadlines import limited, until
-from raftlog.clients.client.errors import ClientError, Transient
-from raftlog.clients.client.lookups import EARLIEST, LATEST
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.deadlines import limited, until
+from raftlog.clients.connection.errors import ClientError, Transient
+from raftlog.clients.connection.lookups import EARLIEST, LATEST
+from raftlog.clients.connection.session import Session
 
 PARTITIONS_MAX: Final = 8
 RECORDS_MAX: Final = 32  # For each partition.

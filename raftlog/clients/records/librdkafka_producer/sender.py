@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.display import counted
-from raftlog.clients.client.deadlines import TimeLimit, limited, until
-from raftlog.clients.client.errors import ClientError, Interrupted
-from raftlog.clients.client.interrupts import Interrupts
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.deadlines import TimeLimit, limited, until
+from raftlog.clients.connection.errors import ClientError, Interrupted
+from raftlog.clients.connection.interrupts import Interrupts
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.delivery_problems import (
     Refusal,
     ends_sending,

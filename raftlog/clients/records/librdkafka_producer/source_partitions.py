@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.queries.topics import create_partitions
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.text.record_types import (
     ANY_PARTITION,
     Chunk,

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.text.record_types import ANY_PARTITION, Record
 
 from .partitioners import BY_CLIENT, DEFAULT, SPLIT_KEY_ADVICE, partition_of

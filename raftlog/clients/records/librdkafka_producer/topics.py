@@ -14,13 +14,13 @@ from raftlog.base.codes import Code
 from raftlog.base.ids import NO_UUID
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.partitions import Choice, choose_partitions, no_such_topic
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.known_brokers import Address
-from raftlog.clients.client.lookups import addresses_in
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.topic_changes import TopicChanges
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.known_brokers import Address
+from raftlog.clients.connection.lookups import addresses_in
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.topic_changes import TopicChanges
+from raftlog.clients.connection.wire import WireClient
 from raftlog.clients.records.delivery_problems import SIZE_MAX
 from raftlog.clients.records.librdkafka_producer.file_check import Limits, is_larger, limits_in
 from raftlog.clients.records.librdkafka_producer.producers import fitted_batch_bytes

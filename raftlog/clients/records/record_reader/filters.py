@@ -9,7 +9,7 @@ from typing import Any, Final
 from raftlog.base.text import exact_json
 from raftlog.base.text.decoding import encode_argument
 from raftlog.base.text.spelling import Spelling, as_option
-from raftlog.clients.client.errors import ClientError, InvalidArgument, as_invalid_argument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, as_invalid_argument
 from raftlog.clients.records.text.record_types import Consumed, WithAlternative
 
 from .conditions import Alternatives, parse_conditions

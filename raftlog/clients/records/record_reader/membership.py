@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.base.ids import NO_LEADER_EPOCH, TopicPartition
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import ALLOW
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import ALLOW
 from raftlog.clients.records.delivery_problems import error_of_kind, is_timeout
 
 if TYPE_CHECKING:

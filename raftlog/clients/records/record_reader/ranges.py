@@ -18,7 +18,7 @@ from raftlog.clients.admin.queries.offsets import (
     known_offsets,
     require,
 )
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 
 # The first offset and the end of each partition.
 type Bounds = Mapping[TopicPartition, tuple[int, int]]

@@ -26,12 +26,12 @@ from typing import TYPE_CHECKING, Any, Final
 from raftlog.base.codes import Code
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_UUID, TopicId, TopicPartition
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError, NotFound, Unreachable
-from raftlog.clients.client.lookups import EARLIEST, LATEST
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError, NotFound, Unreachable
+from raftlog.clients.connection.lookups import EARLIEST, LATEST
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import WireClient
 from raftlog.clients.records.delivery_problems import may_have_gaps, why_silent, why_unread
 from raftlog.clients.records.text.record_types import Consumed
 

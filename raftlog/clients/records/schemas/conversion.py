@@ -11,7 +11,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.text.input_formats import Refuse, take_or_raise
 from raftlog.clients.records.text.record_types import Consumed, Record, WithAlternative
 

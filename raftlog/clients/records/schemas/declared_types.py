@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 if TYPE_CHECKING:
     from .codec import Schema

@@ -15,10 +15,10 @@ from raftlog.base.text.spelling import Spelling, as_option
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.rights import lacking_rights
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import limited, until
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import limited, until
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.librdkafka_producer.recent_records import Recent
 from raftlog.clients.records.text.record_types import Chunk, Part, Record, parts_of, records_in
 from raftlog.clients.registry import records as stored

@@ -24,7 +24,7 @@ from confluent_kafka.schema_registry import (
 
 from raftlog.base.text.decoding import NotText, read_text
 from raftlog.base.text.passwords import without_passwords
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.errors import (
     ClientError,
     InvalidArgument,
     SubjectForbidden,

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from raftlog.base.extras import needed_for
-from raftlog.clients.client.errors import InvalidArgument, NotAuthorized
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import InvalidArgument, NotAuthorized
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.embedded import start_registry
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec import Raw
 
 from raftlog.base.text import exact_json
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.formats.avro_logical import RANGES, Date, Timestamp
 from raftlog.clients.records.formats.problems import Mismatch, quoted
 from raftlog.clients.records.formats.time_digits import is_usual_count

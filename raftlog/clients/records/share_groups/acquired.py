@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import MAGIC_POSITION
 from raftlog.base.protocol.letter_headers import NO_FAILURE, Failure
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.text.record_types import Consumed
 

@@ -17,10 +17,10 @@ from typing import Any, Final, NamedTuple
 from raftlog.base.codes import ApiKey
 from raftlog.base.ids import TopicId
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.lookups import FETCH_WAIT_MS
-from raftlog.clients.client.session import RETRY_PAUSE_S, Session
-from raftlog.clients.client.wire import error_of
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.lookups import FETCH_WAIT_MS
+from raftlog.clients.connection.session import RETRY_PAUSE_S, Session
+from raftlog.clients.connection.wire import error_of
 from raftlog.clients.records.batch_fetcher.broker_threads import Address
 
 from .acquired import Acquired

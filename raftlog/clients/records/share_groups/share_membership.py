@@ -16,10 +16,10 @@ from raftlog.base.backoff import Backoff
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicId
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import ClientError, NotFound, Refused
-from raftlog.clients.client.session import RETRY_PAUSE_S, Session
-from raftlog.clients.client.wire import as_client, check
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import ClientError, NotFound, Refused
+from raftlog.clients.connection.session import RETRY_PAUSE_S, Session
+from raftlog.clients.connection.wire import as_client, check
 from raftlog.clients.records.batch_fetcher.leaders import DOUBT_S, PASSING_CODES, SEARCH_PAUSE_S_MAX
 
 JOINING: Final = 0  # Epochs of a member.

@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final
 from raftlog.base.codes import Code
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.record_reader.reader import POLL_S, SILENCE_S_MAX, Events
 from raftlog.clients.records.text.record_types import Consumed
 

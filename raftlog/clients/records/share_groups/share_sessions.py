@@ -16,9 +16,9 @@ from raftlog.base.codes import ApiKey, Code
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import EPOCH_MAX, TopicPartition
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import error_of
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import error_of
 from raftlog.clients.records.batch_fetcher.broker_threads import Address, BrokerThreads, Request
 from raftlog.clients.records.batch_fetcher.leaders import PASSING_CODES, SLOW_S, Leaders
 from raftlog.clients.records.batch_fetcher.single_fetch import ANSWER_BYTES_MAX

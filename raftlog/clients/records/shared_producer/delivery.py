@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.librdkafka_producer.partitioners import chosen_partition
 from raftlog.clients.records.librdkafka_producer.topics import Topic
 from raftlog.clients.records.text.record_types import ANY_PARTITION, Record

@@ -12,12 +12,12 @@ from raftlog.base.protocol.batches import Record, encode_batch
 from raftlog.base.protocol.compression import Compression
 from raftlog.base.protocol.frames import MalformedFrame
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.connecting import open_connection
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.known_brokers import Address
-from raftlog.clients.client.lookups import ALL_IN_SYNC, BY_NAME_VERSION_MAX
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import CLIENT_ID, CLIENT_SOFTWARE, WireClient, check
+from raftlog.clients.connection.connecting import open_connection
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.known_brokers import Address
+from raftlog.clients.connection.lookups import ALL_IN_SYNC, BY_NAME_VERSION_MAX
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import CLIENT_ID, CLIENT_SOFTWARE, WireClient, check
 
 from .queues import NO_ANSWER, Batch
 from .waiting import Blocking

@@ -9,8 +9,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from raftlog.base.system.clocks import monotonic_s, wall_ms
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.clients.client.program_warnings import warn_program
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.program_warnings import warn_program
 from raftlog.clients.records.kept_schemas import KeptSchemas
 from raftlog.clients.records.librdkafka_producer import expiry
 from raftlog.clients.records.librdkafka_producer.sender import (

@@ -12,8 +12,8 @@ from functools import partial
 from typing import Any, Final, cast
 
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.deadlines import PAUSE_S, limited, until
-from raftlog.clients.client.errors import ClientError, Transient, Unreachable
+from raftlog.clients.connection.deadlines import PAUSE_S, limited, until
+from raftlog.clients.connection.errors import ClientError, Transient, Unreachable
 
 from .waiting import Waiter, wake_all
 

@@ -9,7 +9,7 @@ from itertools import batched
 from typing import Any, Final
 
 from raftlog.base.text.item_groups import groups_of
-from raftlog.clients.client.errors import InvalidArgument, Refused
+from raftlog.clients.connection.errors import InvalidArgument, Refused
 from raftlog.clients.records.librdkafka_producer.topics import Topic
 from raftlog.clients.records.record import JobRecord, Record, is_structured
 from raftlog.clients.records.text import record_types

@@ -27,9 +27,9 @@ from uuid import UUID
 from raftlog.base.extras import needed_for
 from raftlog.base.system.clocks import monotonic_s, wall_ms
 from raftlog.base.system.descriptors import after_fork
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused, Transient, Unreachable
-from raftlog.clients.client.topic_changes import TopicChanges
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused, Transient, Unreachable
+from raftlog.clients.connection.topic_changes import TopicChanges
 from raftlog.clients.records.delivery_problems import error_of_kind, why_refused
 from raftlog.clients.records.librdkafka_producer.ignored_properties import warn_for_producer
 from raftlog.clients.records.librdkafka_producer.partitioners import named_partitioner

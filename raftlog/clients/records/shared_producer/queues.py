@@ -20,9 +20,9 @@ from typing import Final
 from raftlog.base.codes import Code
 from raftlog.base.grouping import grouped
 from raftlog.base.protocol.batches import EPOCH_MAX, SEQUENCE_END
-from raftlog.clients.client.brokers import RETRIABLE_CODES
-from raftlog.clients.client.known_brokers import Address
-from raftlog.clients.client.session import RETRY_PAUSE_S
+from raftlog.clients.connection.brokers import RETRIABLE_CODES
+from raftlog.clients.connection.known_brokers import Address
+from raftlog.clients.connection.session import RETRY_PAUSE_S
 from raftlog.clients.records.librdkafka_producer.producers import RECORD_BYTES_MAX
 from raftlog.clients.records.librdkafka_producer.topics import Topic
 

@@ -10,10 +10,10 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import RETRY_PAUSE_S
-from raftlog.clients.client.topic_changes import REFRESH_S
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import RETRY_PAUSE_S
+from raftlog.clients.connection.topic_changes import REFRESH_S
 from raftlog.clients.records.librdkafka_producer.topics import Topic, Topics
 
 from .waiting import Blocking

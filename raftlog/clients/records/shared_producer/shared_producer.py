@@ -20,9 +20,9 @@ from typing import Final
 
 from raftlog.base.backoff import Backoff
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Refused, Unreachable
-from raftlog.clients.client.known_brokers import Address
-from raftlog.clients.client.session import RETRY_PAUSE_S, Session
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Refused, Unreachable
+from raftlog.clients.connection.known_brokers import Address
+from raftlog.clients.connection.session import RETRY_PAUSE_S, Session
 from raftlog.clients.records.librdkafka_producer.producers import BATCH_BYTES_DEFAULT, LINGER_MS
 from raftlog.clients.records.librdkafka_producer.topics import (
     TOPICS_MAX,

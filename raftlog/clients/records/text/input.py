@@ -17,7 +17,7 @@ from raftlog.base.text.decoding import blocks_of, lines_of_blocks
 from raftlog.base.text.file_kinds import ARROW, AVRO, PARQUET, kind_of
 from raftlog.base.text.spelling import Spelling, as_option
 from raftlog.base.text.table_layout import Options
-from raftlog.clients.client.errors import ClientError, InvalidArgument, file_error
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, file_error
 
 from . import hints
 from .input_formats import AS_BYTES, CSV_NAME, records_of_csv, records_of_json, records_of_lines

@@ -27,7 +27,7 @@ from raftlog.base.text.spelling import Spelling, as_option
 from raftlog.base.text.table_layout import Options, TableProblem
 from raftlog.base.text.tables import Cells, Table
 from raftlog.base.text.times import timestamp_of
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from . import hints
 from .field_paths import MISSING, field_in

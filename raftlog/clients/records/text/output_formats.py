@@ -9,7 +9,7 @@ from typing import Any, Final
 from raftlog.base.text import exact_json
 from raftlog.base.text.decoding import encode_argument
 from raftlog.base.text.display import iso_time, printable
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .record_types import Consumed
 

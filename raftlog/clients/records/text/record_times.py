@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from raftlog.base.text import exact_json
 from raftlog.base.text.spelling import Spelling
 from raftlog.base.text.times import event_time_ms
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .field_paths import MISSING, field_in
 from .input_formats import Refuse, take_or_raise

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import file_errors
+from raftlog.clients.connection.errors import file_errors
 
 PROBLEMS_REPORTED_MAX: Final = 20
 

@@ -12,13 +12,13 @@ from raftlog.base.text.display import counted, duration_text
 from raftlog.clients.admin.bookkeeping import is_read_by
 from raftlog.clients.admin.queries.groups import WITHOUT_MEMBERS
 from raftlog.ops.doctor.findings import Finding, Level
-from raftlog.pipelines.pipeline.group_verdict import group_verdict
-from raftlog.pipelines.pipeline.kinds import properties_of
-from raftlog.pipelines.pipeline.links import label_of
-from raftlog.pipelines.pipeline.order import reached, step_rank
-from raftlog.pipelines.pipeline.owners import is_bookkeeping
-from raftlog.pipelines.pipeline.problems import CAUSES, Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus, idle_since_ms
+from raftlog.pipelines.job_state.group_verdict import group_verdict
+from raftlog.pipelines.job_state.kinds import properties_of
+from raftlog.pipelines.job_state.links import label_of
+from raftlog.pipelines.job_state.order import reached, step_rank
+from raftlog.pipelines.job_state.owners import is_bookkeeping
+from raftlog.pipelines.job_state.problems import CAUSES, Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus, idle_since_ms
 
 from .survey import Survey
 

@@ -7,11 +7,11 @@ from contextlib import suppress
 
 from raftlog.base.ids import Offset, TopicPartition
 from raftlog.clients.admin.queries.offsets import LATEST, known_offsets
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.doctor.health import work_reports
-from raftlog.pipelines.pipeline.backlogs import backlogs_of
-from raftlog.pipelines.pipeline.group_verdict import planned_pause_s
-from raftlog.pipelines.pipeline.owners import Pipeline
+from raftlog.pipelines.job_state.backlogs import backlogs_of
+from raftlog.pipelines.job_state.group_verdict import planned_pause_s
+from raftlog.pipelines.job_state.owners import Pipeline
 
 # The timestamp of the next record at each position. It is kept, so each record is fetched once.
 type NextTimes = dict[tuple[TopicPartition, Offset], int]

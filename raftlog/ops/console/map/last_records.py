@@ -8,8 +8,8 @@ from typing import Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.offsets import MAX_TIMESTAMP, OffsetAt, list_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 ASKED_MAX: Final = 100  # The broker reads a batch of each partition. Later surveys do the rest.
 

@@ -14,11 +14,11 @@ from raftlog.clients.admin.holdups import Holdup, Presence
 from raftlog.clients.admin.queries.groups import SHARE, WITHOUT_MEMBERS, Commit
 from raftlog.clients.admin.queries.offsets import LATEST, known_offsets
 from raftlog.clients.admin.queries.partitions import partitions_in
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.ops.doctor.findings import Finding
 from raftlog.ops.doctor.job_description import permitted_jobs, problems_of
-from raftlog.pipelines.pipeline.owners import Pipeline, Role, is_bookkeeping
-from raftlog.pipelines.pipeline.reports import JobStatus
+from raftlog.pipelines.job_state.owners import Pipeline, Role, is_bookkeeping
+from raftlog.pipelines.job_state.reports import JobStatus
 
 from ..cluster import PAUSE_FACTOR, Cluster
 from ..rates import GAP_S, growth

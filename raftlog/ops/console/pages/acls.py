@@ -13,8 +13,8 @@ from starlette.routing import Route
 from raftlog.base.protocol.acls import CLUSTER_NAME
 from raftlog.clients.admin.acls import OPERATIONS, AclAdmin, resource_text
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ..access import Hidden, acls_for, policy_of, seen
 from ..lists import Column, listed

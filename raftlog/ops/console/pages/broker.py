@@ -15,8 +15,8 @@ from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.configs import BROKER
 from raftlog.clients.admin.queries.log_dirs import directories_of
 from raftlog.clients.admin.queries.scrubs import scrub_report
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotFound
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotFound
 
 from ..lists import Column, listed
 from ..node_metrics import memory_by_node

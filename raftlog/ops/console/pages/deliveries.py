@@ -21,8 +21,8 @@ from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
 from raftlog.clients.admin.queries.configs import Resource, config_values
 from raftlog.clients.admin.queries.groups import SHARE
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.dead_letters.letters import OpenLetters, Position, open_letters
 from raftlog.clients.records.dead_letters.names import HEADER
 from raftlog.clients.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY, refuse_overtaken

@@ -24,12 +24,12 @@ from raftlog.clients.admin.groups import GroupAdmin, NoOffsets, group_with_offse
 from raftlog.clients.admin.queries.groups import SHARE, commits_of, describe_group
 from raftlog.clients.admin.queries.offsets import OFFSET_MAX
 from raftlog.clients.admin.queries.partitions import partitions_text
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotFound
 from raftlog.clients.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.ops.doctor.group_progress import STUCK_S, GroupProgress, reader_of
-from raftlog.pipelines.pipeline.group_deletion import GuardedGroupAdmin
-from raftlog.pipelines.pipeline.owners import GroupKind, group_kind, has_ordered_workers
+from raftlog.pipelines.job_state.group_deletion import GuardedGroupAdmin
+from raftlog.pipelines.job_state.owners import GroupKind, group_kind, has_ordered_workers
 
 from ..lags import History
 from ..page import (

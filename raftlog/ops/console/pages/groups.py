@@ -14,9 +14,9 @@ from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.group_results import GroupSummary
 from raftlog.clients.admin.groups import GroupAdmin
 from raftlog.clients.admin.queries.groups import GROUPS_PER_REQUEST_MAX, describe_groups
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import Refused
-from raftlog.pipelines.pipeline.owners import group_kind
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import Refused
+from raftlog.pipelines.job_state.owners import group_kind
 
 from ..cluster import Cluster
 from ..lists import Column, listed

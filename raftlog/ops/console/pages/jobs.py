@@ -9,14 +9,14 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.ops.doctor.job_description import as_configured, describe_job, permitted_jobs
-from raftlog.pipelines.pipeline.control import JobControl, has_failed, outcome_of
-from raftlog.pipelines.pipeline.order import broken_first
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.questions import details_of, ids_in
-from raftlog.pipelines.pipeline.reports import JobStatus
+from raftlog.pipelines.job_state.control import JobControl, has_failed, outcome_of
+from raftlog.pipelines.job_state.order import broken_first
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.questions import details_of, ids_in
+from raftlog.pipelines.job_state.reports import JobStatus
 
 from ..lists import Column, listed
 from ..page import cluster_of, done, form_of, name_of, path_part, render

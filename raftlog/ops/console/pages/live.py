@@ -15,7 +15,7 @@ from starlette.routing import Route
 
 from raftlog.base.codes import Code
 from raftlog.base.text.display import offsets_text
-from raftlog.clients.client.errors import NotFound
+from raftlog.clients.connection.errors import NotFound
 from raftlog.clients.records.batch_fetcher.single_fetch import Skipped
 from raftlog.clients.records.record_reader.ranges import Bounds
 

@@ -16,11 +16,11 @@ from raftlog.clients.admin.queries.cluster import registered_brokers
 from raftlog.clients.admin.queries.log_dirs import directories_of
 from raftlog.clients.admin.queries.partitions import health_of
 from raftlog.clients.admin.queries.reassignments import count_added
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.doctor.diagnosis import diagnose_for_console
 from raftlog.ops.doctor.findings import Diagnosis
-from raftlog.pipelines.pipeline.owners import is_bookkeeping
+from raftlog.pipelines.job_state.owners import is_bookkeeping
 
 from .. import archive
 from ..cluster import Cluster

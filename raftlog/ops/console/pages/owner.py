@@ -8,8 +8,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.pipelines.pipeline.owners import Pipeline, Role
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.pipelines.job_state.owners import Pipeline, Role
 
 from ..cluster import Cluster
 from ..page import cluster_of, name_of, render

@@ -19,7 +19,7 @@ from raftlog.clients.admin.failovers import FAILOVER, Note, link_note, repair_no
 from raftlog.clients.admin.live_history import LiveHistory
 from raftlog.clients.admin.poller import ClusterPoller
 from raftlog.clients.admin.quorum import QuorumReplica, description_of
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ..page import cluster_of, render_aside
 from ..timeline import Step, Timeline, steps_of

@@ -11,8 +11,8 @@ from starlette.routing import Route
 from raftlog.base.protocol.quotas import QuotaKey
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.quotas import QuotaAdmin, owner_of, quota_value
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
 
 from ..access import Hidden, seen
 from ..page import changed, done, form_of, render

@@ -14,7 +14,7 @@ from raftlog.clients.admin.group_results import GroupDescription, GroupPartition
 from raftlog.clients.admin.groups import GroupAdmin
 from raftlog.clients.admin.queries.groups import SHARE, committed_by_group
 from raftlog.clients.admin.retry_topics import is_later_topic
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.ops.doctor.group_progress import reader_of
 
 from ..cluster import Cluster

@@ -13,8 +13,8 @@ from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.offsets import OFFSET_MAX
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotFound
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.admin import RecordAdmin
 from raftlog.clients.records.record import Record as NewRecord
 from raftlog.clients.records.schemas.registry_access import open_registry

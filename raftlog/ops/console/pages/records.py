@@ -21,8 +21,8 @@ from raftlog.base.ids import TopicPartition, format_uuid
 from raftlog.base.text.times import TIMESTAMP_MS_MAX
 from raftlog.clients.admin.queries.offsets import OffsetChoice, bounds_of, choose_offsets, require
 from raftlog.clients.admin.queries.partitions import Choice, choose_partitions, parse_numbers
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.batch_fetcher.single_fetch import Skipped
 from raftlog.clients.records.record_reader.field_names import FieldNames
 from raftlog.clients.records.record_reader.filters import compile_filter
@@ -31,7 +31,7 @@ from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.text.csv_output import CSV_HEADER, csv_record
 from raftlog.clients.records.text.output_formats import json_line
 from raftlog.clients.records.text.record_types import Consumed
-from raftlog.pipelines.pipeline.results import has_versions
+from raftlog.pipelines.job_state.results import has_versions
 
 from ..csv_files import marked_stream
 from ..damage import notes_on

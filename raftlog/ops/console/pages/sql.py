@@ -14,10 +14,10 @@ from starlette.routing import Route
 
 from raftlog.base.errors import ConfigError
 from raftlog.base.extras import require
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.registry_access import LOCAL
 from raftlog.clients.registry.embedded import start_registry
-from raftlog.pipelines.pipeline.owners import is_bookkeeping
+from raftlog.pipelines.job_state.owners import is_bookkeeping
 
 from ..decoding import registry_of
 from ..page import cluster_of, render, render_aside, status_of

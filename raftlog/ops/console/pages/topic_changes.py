@@ -19,10 +19,10 @@ from raftlog.clients.admin.queries.offsets import LATEST
 from raftlog.clients.admin.queries.partitions import Choice, find_partitions
 from raftlog.clients.admin.retention import POLICY
 from raftlog.clients.admin.topics import TopicAdmin, delete_topics, limits_of_new
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused
-from raftlog.clients.client.pairs import parse_pairs
-from raftlog.pipelines.pipeline.partitions import PartitionAdmin, partition_risks
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
+from raftlog.clients.connection.pairs import parse_pairs
+from raftlog.pipelines.job_state.partitions import PartitionAdmin, partition_risks
 
 from ..page import check_confirmed, cluster_of, done, form_of, if_possible, path_part, render
 from ..shown import Outdated, check_unchanged, fingerprint, topic_ids

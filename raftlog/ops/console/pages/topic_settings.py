@@ -21,8 +21,8 @@ from raftlog.clients.admin.queries.configs import (
     config_values,
     value_of,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from ..page import cluster_of, done, form_of, if_possible, path_part, render
 from ..shown import check_unchanged, fingerprint, topic_ids

@@ -15,7 +15,7 @@ from raftlog.clients.admin.queries.archive import Placement
 from raftlog.clients.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.clients.admin.queries.partitions import Choice, choose_partitions, health_of
 from raftlog.clients.admin.queries.reassignments import count_added
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.records.record_reader.ranges import Bounds
 
 from .. import archive

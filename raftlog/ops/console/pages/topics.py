@@ -14,8 +14,8 @@ from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.archive import tiered_among
 from raftlog.clients.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.clients.admin.topics import TopicAdmin, TopicDescription, TopicSummary
-from raftlog.clients.client.brokers import Brokers
-from raftlog.pipelines.pipeline.owners import is_bookkeeping
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.pipelines.job_state.owners import is_bookkeeping
 
 from .. import archive
 from ..cluster import Cluster

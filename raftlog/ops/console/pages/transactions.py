@@ -19,8 +19,8 @@ from raftlog.clients.admin.queries.transactions import (
     fence_producer,
 )
 from raftlog.clients.admin.transactions import HANGING_AFTER, ONGOING, TransactionAdmin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ..lists import Column, listed
 from ..page import changed, cluster_of, done, form_of, render

@@ -13,8 +13,8 @@ from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.grants import grants_of
 from raftlog.clients.admin.quotas import Quota, QuotaAdmin
 from raftlog.clients.admin.users import MECHANISMS, User, UserAdmin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from ..access import Hidden, acls_for, policy_of, seen
 from ..accounts import Accounts

@@ -10,8 +10,8 @@ from raftlog.base.ids import MIRROR_SOURCE_CONFIG, TRANSACTION_STATE_TOPIC
 from raftlog.base.text.display import counted, duration_text, iso_time, printable
 from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.admin.queries.partitions import partitions_text
-from raftlog.pipelines.pipeline.margins import NIGHTLY_PAUSE_MS_MAX
-from raftlog.pipelines.pipeline.positions import DELETE_RETENTION_MS_DEFAULT, Reason, is_near
+from raftlog.pipelines.job_state.margins import NIGHTLY_PAUSE_MS_MAX
+from raftlog.pipelines.job_state.positions import DELETE_RETENTION_MS_DEFAULT, Reason, is_near
 
 from ..facts import Facts, Reading
 from ..findings import Finding, Fix, Level, listed, some, verb

@@ -18,10 +18,10 @@ from raftlog.base.config.successors import NO_TIME_LIMIT, TIME_LIMITS
 from raftlog.base.ids import CAPTURE_TOPIC_PREFIX, SQL_ERRORS_SUFFIX
 from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.admin.queries.partitions import is_pattern
-from raftlog.pipelines.pipeline.kinds import properties_of
-from raftlog.pipelines.pipeline.links import database_of
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus
+from raftlog.pipelines.job_state.kinds import properties_of
+from raftlog.pipelines.job_state.links import database_of
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus
 
 from ..facts import Facts
 from ..findings import Fix

@@ -7,9 +7,9 @@ from typing import Final
 
 from raftlog.base.text.display import counted, iso_time
 from raftlog.base.text.shell import shell_command, with_options
-from raftlog.pipelines.pipeline.open_gaps import LAST_MS, RESULT
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus
+from raftlog.pipelines.job_state.open_gaps import LAST_MS, RESULT
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus
 
 from ..findings import Fix
 

@@ -16,19 +16,19 @@ from raftlog.base.ids import SQL_ERRORS_SUFFIX
 from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.admin.queries.partitions import is_pattern
 from raftlog.clients.records.captured.erasure import has_retention
-from raftlog.pipelines.pipeline.gaps import gaps_topic
-from raftlog.pipelines.pipeline.kinds import properties_of
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.open_gaps import GAP
-from raftlog.pipelines.pipeline.problems import (
+from raftlog.pipelines.job_state.gaps import gaps_topic
+from raftlog.pipelines.job_state.kinds import properties_of
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.open_gaps import GAP
+from raftlog.pipelines.job_state.problems import (
     DAMAGED_TABLE,
     UNSUPPORTED_TABLE,
     Cause,
     Problem,
     explains_state,
 )
-from raftlog.pipelines.pipeline.questions import ids_in
-from raftlog.pipelines.pipeline.reports import LIVE_STATES, JobStatus
+from raftlog.pipelines.job_state.questions import ids_in
+from raftlog.pipelines.job_state.reports import LIVE_STATES, JobStatus
 
 from ..facts import Facts
 from ..findings import Fix

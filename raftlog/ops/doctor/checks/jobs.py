@@ -1,4 +1,4 @@
-"""PURE: turns the problems of jobs into sentences. pipelines/pipeline/verdict.py has found them."""
+"""PURE: turns the problems of jobs into sentences. pipelines/job_state/verdict.py finds them."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from raftlog.base.text.display import counted, duration_text, iso_time, printabl
 from raftlog.base.text.pasting import is_to_paste, tidied
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.records.captured.erasure import NO_RETENTION, alter_command
-from raftlog.pipelines.pipeline.open_gaps import GAP
-from raftlog.pipelines.pipeline.owners import STORED_STOP
-from raftlog.pipelines.pipeline.problems import (
+from raftlog.pipelines.job_state.open_gaps import GAP
+from raftlog.pipelines.job_state.owners import STORED_STOP
+from raftlog.pipelines.job_state.problems import (
     CAUSES,
     UNSUPPORTED_TABLE,
     Cause,
@@ -23,15 +23,15 @@ from raftlog.pipelines.pipeline.problems import (
     explains_state,
     form_of,
 )
-from raftlog.pipelines.pipeline.questions import is_only_change
-from raftlog.pipelines.pipeline.reports import (
+from raftlog.pipelines.job_state.questions import is_only_change
+from raftlog.pipelines.job_state.reports import (
     JobStatus,
     idle_since_ms,
     level_of,
     notes_of,
     with_variable_names,
 )
-from raftlog.pipelines.pipeline.verdict import has_stopped
+from raftlog.pipelines.job_state.verdict import has_stopped
 
 from ..facts import Facts
 from ..findings import Finding, Fix, Level, some

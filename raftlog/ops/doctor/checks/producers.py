@@ -8,7 +8,7 @@ from typing import Final
 
 from raftlog.base.protocol.health_report import NEW_IDS_WINDOW_MS, IdTaker
 from raftlog.base.text.display import printable
-from raftlog.clients.client.session import CLIENT_ID
+from raftlog.clients.connection.session import CLIENT_ID
 
 from ..facts import Facts
 from ..findings import Finding, Level

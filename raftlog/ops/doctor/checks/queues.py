@@ -16,9 +16,9 @@ from raftlog.clients.admin.dead_letter_topics import KEEP_LETTERS, TOPIC_NAME
 from raftlog.clients.admin.holdups import STILL_S, Presence, is_unusually_long
 from raftlog.clients.admin.retry_topics import retry_prefix
 from raftlog.clients.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY
-from raftlog.pipelines.pipeline.group_verdict import planned_pause_s
-from raftlog.pipelines.pipeline.margins import NIGHTLY_PAUSE_MS_MAX
-from raftlog.pipelines.pipeline.problems import CAUSES, Cause
+from raftlog.pipelines.job_state.group_verdict import planned_pause_s
+from raftlog.pipelines.job_state.margins import NIGHTLY_PAUSE_MS_MAX
+from raftlog.pipelines.job_state.problems import CAUSES, Cause
 
 from ..facts import Facts, Queue
 from ..findings import Finding, Fix, listed, some

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.session import CLIENT_ID
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus, Throttle
+from raftlog.clients.connection.session import CLIENT_ID
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus, Throttle
 
 from ..findings import Fix
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from raftlog.base.grouping import grouped
-from raftlog.pipelines.pipeline.kinds import properties_of
-from raftlog.pipelines.pipeline.problems import (
+from raftlog.pipelines.job_state.kinds import properties_of
+from raftlog.pipelines.job_state.problems import (
     CAUSES,
     Cause,
     Form,
@@ -16,8 +16,8 @@ from raftlog.pipelines.pipeline.problems import (
     explains_state,
     form_of,
 )
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.verdict import has_stopped
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.verdict import has_stopped
 
 from ..findings import Finding, Level, listed
 

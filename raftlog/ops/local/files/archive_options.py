@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.base.config import archive_url
 from raftlog.base.errors import ConfigError, StoreError
-from raftlog.clients.client.errors import ClientError, InvalidArgument, reason_of
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, reason_of
 
 from .node_files import (
     check_path,

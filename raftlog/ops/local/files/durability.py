@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from raftlog.base.config.flushing import FLUSH, FLUSH_NEVER, is_durable
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 SHARED_DISK: Final = "log.flush.shared.disk"
 EACH_RECORD: Final = "1"

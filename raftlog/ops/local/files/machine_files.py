@@ -17,7 +17,7 @@ from raftlog.base.ids import MACHINE_SETTING
 from raftlog.base.text.addresses import PORT_MAX
 from raftlog.base.text.lists import join_list
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from .node_files import (
     CONFIG_FILE,

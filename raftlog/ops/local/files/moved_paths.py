@@ -23,8 +23,8 @@ from typing import Final
 from raftlog.base.text import properties
 from raftlog.base.text.decoding import NotText
 from raftlog.base.text.lists import OF_PATHS, join_list, split_paths
-from raftlog.clients.client.errors import ClientError, file_error
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError, file_error
+from raftlog.clients.connection.files import replace_file
 from raftlog.ops.local.monitoring.prometheus import CONFIG_FILE as PROMETHEUS_FILE
 from raftlog.ops.local.monitoring.prometheus import written_as
 

@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 from raftlog.base.ids import REPLICATION_MAX, new_kafka_id
 from raftlog.base.text import properties
 from raftlog.base.text.lists import join_list, split_paths
-from raftlog.clients.client.errors import ClientError, file_error, file_errors
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError, file_error, file_errors
+from raftlog.clients.connection.files import replace_file
 
 META_PROPERTIES: Final = "meta.properties"
 CONFIG_FILE: Final = "server.properties"

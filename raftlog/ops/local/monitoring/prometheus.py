@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import file_error
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import file_error
+from raftlog.clients.connection.files import replace_file
 from raftlog.ops.local.monitoring.alerts import rules_file
 
 CONFIG_FILE: Final = "prometheus.yml"

@@ -26,9 +26,9 @@ from raftlog.clients.admin.queries.cluster import (
     registered_brokers,
     static_configs,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, file_errors
-from raftlog.clients.client.files import keeping_owner
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, file_errors
+from raftlog.clients.connection.files import keeping_owner
 from raftlog.node.network.names import is_name
 from raftlog.ops.local.files.archive_options import OF_S3
 from raftlog.ops.local.files.machine_files import (

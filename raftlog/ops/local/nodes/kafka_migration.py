@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from raftlog.base.text.properties import read_text
 from raftlog.base.text.shell import KAFKA_START, shell_command
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.files import replace_file
 from raftlog.ops.datadir.migration import Examined, from_kafka, to_kafka
 from raftlog.ops.local.files.machine_files import configs_in, machine_directory, start_command
 from raftlog.ops.local.files.node_files import CONFIG_FILE, read_properties

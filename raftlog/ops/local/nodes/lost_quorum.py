@@ -20,8 +20,8 @@ from raftlog.base.config.node import Settings
 from raftlog.base.config.variables import settings_in
 from raftlog.base.errors import ConfigError
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.files import keeping_owner
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.files import keeping_owner
 from raftlog.node.server.run import exposed_addresses
 from raftlog.node.storage.side_files.file_damage import MISSING
 from raftlog.ops.datadir import recovery

@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftlog.base.ids import METADATA_TOPIC
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.files import replace_file
-from raftlog.clients.client.profiles import profiles_file
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.files import replace_file
+from raftlog.clients.connection.profiles import profiles_file
 from raftlog.ops.local.files.node_files import (
     CONFIG_FILE,
     addresses_of,

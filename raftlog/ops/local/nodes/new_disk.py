@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Literal
 
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.ops.datadir import disks
 from raftlog.ops.local.files.node_files import (
     CONFIG_FILE,

@@ -22,8 +22,8 @@ from raftlog.base.ids import (
     new_kafka_id,
 )
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.files import replace_file
 from raftlog.ops.local.files.archive_options import (
     NEW_CLUSTER,
     URL,

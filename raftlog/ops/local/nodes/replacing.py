@@ -10,8 +10,8 @@ from raftlog.clients.admin.moves.leaving import check_replaceable, find_broker
 from raftlog.clients.admin.moves.survey import survey
 from raftlog.clients.admin.queries.cluster import find_voters, machines_of
 from raftlog.clients.admin.queries.quorum import describe_controllers
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.ops.local.files.machine_files import IDS_PER_MACHINE, machine_of_neighbours
 
 from .joining import prepare_joining_node, why_not_free

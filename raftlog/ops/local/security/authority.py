@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from raftlog.base.extras import needed_for
-from raftlog.clients.client.errors import ClientError, file_error
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError, file_error
+from raftlog.clients.connection.files import replace_file
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey

@@ -17,8 +17,8 @@ from typing import Final
 from raftlog.base.config.loading import load
 from raftlog.base.config.node import Settings
 from raftlog.base.text.properties import read_text
-from raftlog.clients.client.errors import ClientError, InvalidArgument, file_error, file_errors
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, file_error, file_errors
+from raftlog.clients.connection.files import replace_file
 from raftlog.node.server.own_certificate import flaws_of, hosts_of
 from raftlog.ops.local.files.machine_files import configs_in, machine_directory
 from raftlog.ops.local.files.moved_paths import CLIENT_FILES, correct_paths_of_node

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from raftlog.base.text.jaas import quoted
 from raftlog.base.text.properties import format_properties, in_ascii, is_conf
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 JAAS: Final = (
     "org.apache.kafka.common.security.scram.ScramLoginModule required username={user} "

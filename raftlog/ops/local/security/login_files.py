@@ -23,8 +23,8 @@ from raftlog.clients.admin.arguments import Names
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.tokens import Token, TokenAdmin
 from raftlog.clients.admin.users import MECHANISM_DEFAULT, UserAdmin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import (
     ClientError,
     InvalidArgument,
     Refused,
@@ -32,10 +32,10 @@ from raftlog.clients.client.errors import (
     file_error,
     file_errors,
 )
-from raftlog.clients.client.files import replace_file
-from raftlog.clients.client.login import ClientLogin
-from raftlog.clients.client.properties import read_client_properties
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.files import replace_file
+from raftlog.clients.connection.login import ClientLogin
+from raftlog.clients.connection.properties import read_client_properties
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.files.node_files import AUTHORITY_FILE
 
 from .client_files import FileLogin, client_file_text, is_for_librdkafka

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 
 from raftlog.base.config.variables import METRICS_PASSWORD
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.properties import has_logins
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.properties import has_logins
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.files.node_files import read_properties
 from raftlog.ops.local.monitoring.prometheus import USER
 

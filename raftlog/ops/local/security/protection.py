@@ -19,8 +19,8 @@ from raftlog.base.system.files import patiently
 from raftlog.base.system.shells import SHELL
 from raftlog.base.text.jaas import quoted
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, file_error, file_errors
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError, file_error, file_errors
+from raftlog.clients.connection.files import replace_file
 from raftlog.ops.local.files.node_files import (
     ALL_ADDRESSES,
     AUTHORITY_FILE,

@@ -21,7 +21,7 @@ from raftlog.base.config.variables import variable_of
 from raftlog.base.system import service_manager
 from raftlog.base.system.processes import Process, start_child
 from raftlog.clients.children.processes import is_running, stop_processes
-from raftlog.clients.client.errors import InvalidArgument, file_errors
+from raftlog.clients.connection.errors import InvalidArgument, file_errors
 from raftlog.node.server.log_file import LogFile
 from raftlog.node.server.run import EXIT_FAILED, EXIT_OK, EXIT_USAGE, set_up_logging
 from raftlog.node.server.supervised import node_command

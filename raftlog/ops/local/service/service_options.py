@@ -11,7 +11,7 @@ from raftlog.base.config.variables import HEALTH_LISTENER, NEW_CLUSTER_AT, varia
 from raftlog.base.system import service_manager
 from raftlog.base.text.addresses import PORT_MAX
 from raftlog.base.text.times import parse_moment
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.node.server.service.managed import ServiceOptions
 
 OF_CONTROLLERS: Final = ("controller.quorum.voters", "controller.quorum.bootstrap.servers")

@@ -21,7 +21,7 @@ from raftlog.base.system.permissions import owner_name, private_parent
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.children.processes import raftlog_command
 from raftlog.clients.children.variables_file import variables_path
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.node.server.run import EXIT_USAGE, exposed_addresses
 from raftlog.ops.local.files.archive_options import ENVIRONMENT, KEY_VARIABLES
 from raftlog.ops.local.files.machine_files import checked_configs, machine_to_run

@@ -13,8 +13,8 @@ from raftlog.base.text.addresses import PORT_MAX
 from raftlog.base.text.display import counted
 from raftlog.base.text.lists import join_list
 from raftlog.base.text.properties import read_text
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.session import Session
 from raftlog.ops.local.files.node_files import (
     CERTIFICATE_FILE,
     CONTROLLER,
@@ -227,7 +227,7 @@ class Spreading:
         from raftlog.clients.admin.moves.balance import carry_out
         from raftlog.clients.admin.moves.placement import plan_moves
         from raftlog.clients.admin.moves.survey import survey
-        from raftlog.clients.client.brokers import Brokers
+        from raftlog.clients.connection.brokers import Brokers
         from raftlog.ops.local.growth import let_replication_grow
 
         try:

@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftlog.base.text.addresses import PORT_MAX
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.ops.local.files.node_files import (
     CONTROLLER,
     config_of,

@@ -19,7 +19,7 @@ from raftlog.base.system.sockets import bind_unshared
 from raftlog.base.text.addresses import PORT_MAX
 from raftlog.base.text.display import counted
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, InvalidArgument, reason_of
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, reason_of
 from raftlog.clients.registry.embedded import PORT_DEFAULT as REGISTRY_PORT_DEFAULT
 from raftlog.ops.local.files.archive_options import choose_archive
 from raftlog.ops.local.files.durability import EACH_RECORD, NEVER

@@ -1,7 +1,7 @@
 """Records the nodes of a cluster that listens at the default address.
 
 Commands without an address then survive the loss of that one node: see
-`raftlog.clients.client.default_address`.
+`raftlog.clients.connection.default_address`.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from typing import Final
 
 from raftlog.base.system.file_identity import FileIdentity
 from raftlog.base.system.locks import take_lock
-from raftlog.clients.client.default_address import ADDRESS_DEFAULT, RunningCluster, record_paths
-from raftlog.clients.client.known_brokers import Address
+from raftlog.clients.connection.default_address import ADDRESS_DEFAULT, RunningCluster, record_paths
+from raftlog.clients.connection.known_brokers import Address
 from raftlog.ops.local.files.node_files import (
     config_of,
     first_cluster_id,

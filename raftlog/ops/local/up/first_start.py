@@ -17,7 +17,7 @@ from typing import Final
 
 from raftlog.base.ids import METADATA_TOPIC
 from raftlog.base.system.files import sync_directory
-from raftlog.clients.client.errors import file_error
+from raftlog.clients.connection.errors import file_error
 from raftlog.ops.local.files.node_files import CONFIG_FILE, DATA_DIRECTORY, FOLDER, write_properties
 from raftlog.ops.local.monitoring.prometheus import ALERTS_FILE
 from raftlog.ops.local.monitoring.prometheus import CONFIG_FILE as PROMETHEUS_FILE

@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from raftlog.clients.client.errors import ClientError, file_error
-from raftlog.clients.client.files import replace_file
+from raftlog.clients.connection.errors import ClientError, file_error
+from raftlog.clients.connection.files import replace_file
 
 FILE: Final = "up.json"
 

@@ -9,7 +9,7 @@ import contextlib
 from collections.abc import Mapping
 from pathlib import Path
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.core.archive.last_stop import LAST_STOP_FILE, REFUSED, LastStop
 from raftlog.ops.local.files.node_files import (
     config_of,

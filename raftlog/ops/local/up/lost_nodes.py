@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from raftlog.base.errors import StorageError
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, InvalidArgument, file_error
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, file_error
 from raftlog.node.storage.disk.files import OsFiles
 from raftlog.node.storage.side_files.identity_files import heal_identity
 from raftlog.ops.local.files.node_files import (

@@ -13,7 +13,7 @@ import msgspec
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.children.mailbox import Address, Role, find_mailboxes
 from raftlog.clients.children.processes import STOP_TIMEOUT_S
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.ops.local.up.local_jobs import JOBS_FILE, JOBS_LOG
 from raftlog.ops.local.up.running import process_of
 from raftlog.pipelines.jobs.runtime.job_file import read_file

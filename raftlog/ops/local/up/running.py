@@ -19,10 +19,10 @@ from raftlog.base.system.locks import is_locked, take_lock
 from raftlog.base.system.signals import ask_to_stop
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.children.processes import STOP_TIMEOUT_S
-from raftlog.clients.client.default_address import DIRECTORY_DEFAULT as DIRECTORY_DEFAULT
-from raftlog.clients.client.errors import ClientError, file_errors, reason_of
-from raftlog.clients.client.files import replace_file
-from raftlog.clients.client.progress import Status
+from raftlog.clients.connection.default_address import DIRECTORY_DEFAULT as DIRECTORY_DEFAULT
+from raftlog.clients.connection.errors import ClientError, file_errors, reason_of
+from raftlog.clients.connection.files import replace_file
+from raftlog.clients.connection.progress import Status
 from raftlog.node.storage.disk.spare_space import why_no_room
 
 LOCK_FILE: Final = ".up.lock"  # It contains the process id of `raftlog up`.

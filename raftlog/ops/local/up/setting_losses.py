@@ -23,7 +23,7 @@ from raftlog.base.system.clocks import wall_ms
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.config_losses import BROKER_NAMES, SOON_MS, deletable_section
 from raftlog.clients.admin.retention import Tightening, tightenings
-from raftlog.clients.client.errors import InvalidArgument, file_errors
+from raftlog.clients.connection.errors import InvalidArgument, file_errors
 from raftlog.node.core.metadata.configs import BrokerConfigs
 from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.ops.datadir.stored import PartitionFiles, oldest_ms, partitions_in, read_metadata

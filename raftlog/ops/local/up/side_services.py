@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 from raftlog.base.errors import ConfigError, RaftlogError
 from raftlog.base.extras import require
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.schemas.registry_access import LOCAL
 from raftlog.clients.registry.embedded import EmbeddedRegistry
 

@@ -11,7 +11,7 @@ from typing import Final
 from raftlog.base.protocol.health_report import HealthReport
 from raftlog.base.version import VERSION
 from raftlog.clients.admin.evidence import NO_QUORUM, READY, Evidence
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.files.node_files import FOLDER, client_address, prepared_nodes
 from raftlog.ops.local.security.protection import ADMIN
 

@@ -23,7 +23,7 @@ from raftlog.clients.children.processes import (
     start_process,
     stop_processes,
 )
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.ops.local.node_reports import Reports
 
 RESTART_PAUSE_S_FIRST: Final = 0.5

@@ -25,7 +25,7 @@ from raftlog.base.system import service_manager
 from raftlog.base.system.file_identity import FileIdentity
 from raftlog.base.system.permissions import is_root, owner_name
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.node.server.supervised import node_command
 from raftlog.ops.local.files.archive_options import of_store
 from raftlog.ops.local.files.durability import SHARED_DISK, shared_disk

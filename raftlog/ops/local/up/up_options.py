@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from raftlog.base.config.flushing import FLUSH_SETTINGS
 from raftlog.base.config.variables import variable_of
 from raftlog.base.extras import require
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.ops.local.files.durability import with_durability
 from raftlog.ops.local.files.node_files import ALL_ADDRESSES, OF_ONE_NODE
 

@@ -15,7 +15,7 @@ from raftlog.base.config.flushing import FLUSH, is_durable
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import wall_ms
 from raftlog.clients.admin.evidence import Evidence
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .archive_watch import ArchiveWatch
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from raftlog.clients.admin.failovers import Note
     from raftlog.clients.admin.live_history import LiveHistory
     from raftlog.clients.admin.poller import ClusterPoller
-    from raftlog.clients.client.brokers import Brokers
+    from raftlog.clients.connection.brokers import Brokers
 
 REQUEST_TIMEOUT_S: Final = 2.0
 STARTING_PAUSE_S: Final = 0.05
@@ -237,7 +237,7 @@ def are_durable(brokers: Brokers, node_ids: Iterable[int]) -> bool | None:
 def poller_of(addresses: Mapping[int, tuple[str, int]], config: Path | None) -> ClusterPoller:
     """Return a poller for the nodes at these addresses."""
     from raftlog.clients.admin.poller import ClusterPoller
-    from raftlog.clients.client.session import Session
+    from raftlog.clients.connection.session import Session
 
     servers = ",".join(f"{host}:{port}" for host, port in addresses.values())
     session = Session(servers, timeout_s=REQUEST_TIMEOUT_S, config=config)

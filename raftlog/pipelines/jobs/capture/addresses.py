@@ -13,7 +13,7 @@ from typing import Final
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import Conninfo
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .connections import address_of, parse_url
 

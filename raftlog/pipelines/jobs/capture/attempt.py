@@ -9,10 +9,10 @@ from typing import Final
 from msgspec.structs import replace
 from psycopg.errors import LockNotAvailable
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.work import Link
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 
 from .catalog import Table
 from .checks import primary_of, requirements_of

@@ -12,8 +12,8 @@ from urllib.parse import quote
 import fastavro
 from msgspec.structs import asdict, fields
 
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.captured.values import Format, ValueType
 from raftlog.clients.records.schemas.registry import Failing, Missing
 from raftlog.clients.records.schemas.registry_access import (

@@ -14,9 +14,9 @@ from contextlib import ExitStack, closing
 from typing import Final
 
 from raftlog.base.extras import needed_for
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.runtime.failures import failure_of
 from raftlog.pipelines.jobs.runtime.retries import Retries, pause
 from raftlog.pipelines.jobs.runtime.work import OnReport, Stopped

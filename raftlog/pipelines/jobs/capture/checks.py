@@ -10,19 +10,19 @@ import psycopg
 from raftlog.base.extras import needed_for
 from raftlog.base.text.resemblance import resembled
 from raftlog.clients.admin.queries.partitions import is_pattern
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import (
     ClientError,
     InvalidArgument,
     SubjectForbidden,
     Unreachable,
 )
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.captured.definitions import definitions_topic
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.exclusions import matching_nothing, refusal_of
 from raftlog.pipelines.jobs.runtime.rights import may_use_topic, transaction_problems
 from raftlog.pipelines.jobs.runtime.work import WorkReport
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 
 from .catalog import table_names
 from .connections import USE_NO_POOLER, database_errors

@@ -11,7 +11,7 @@ from typing import Any, Final
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.pipelines.jobs.runtime.failures import explained
 
 type Connection = psycopg.Connection[Any]

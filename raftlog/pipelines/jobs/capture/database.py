@@ -19,7 +19,7 @@ from psycopg import sql
 from psycopg.errors import LockNotAvailable
 from psycopg.rows import namedtuple_row
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .catalog import GENERATED_VERSION, Table, oids_of, read_tables, table_names
 from .catalog_watch import CatalogWatch, Look

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from raftlog.base.ids import Offset, TopicName, TopicPartition
 from raftlog.clients.admin.queries.offsets import bounds_of
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.records.captured.definitions import ColumnDefinition, Snapshot
 from raftlog.clients.records.captured.values import ValueType
 from raftlog.clients.records.identity import identity_of

@@ -22,8 +22,8 @@ from raftlog.base.text.display import iso_time
 from raftlog.clients.admin.queries.configs import TOPIC, visible_configs
 from raftlog.clients.admin.queries.offsets import bounds_of, delete_records
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import Cut, Erasure, Snapshot
 from raftlog.clients.records.captured.erasure import (
     CONFIGS,

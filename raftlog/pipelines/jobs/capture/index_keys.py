@@ -8,7 +8,7 @@ gets none from an index, because its consumers would get a `t` and other keys un
 from __future__ import annotations
 
 from raftlog.base.ids import TopicName
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.delivery_problems import why_key_needed
 
 from .catalog import Table

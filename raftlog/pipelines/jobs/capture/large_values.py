@@ -18,7 +18,7 @@ from typing import Final
 import psycopg
 from psycopg import errors, sql
 
-from raftlog.clients.client.errors import Unreachable
+from raftlog.clients.connection.errors import Unreachable
 
 from .catalog import Table
 from .column_names import numbers_by_name

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.pipelines.jobs.runtime.consent import Consent, Incident, event_of
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss
 

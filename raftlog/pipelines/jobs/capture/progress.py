@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.work import Link, OnReport, Stopped, WorkReport
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 
 REPORT_INTERVAL_S: Final = 2.0
 PATIENCE_S: Final = 5.0  # A longer wait is reported as an error, and a stop interrupts it.

@@ -15,18 +15,18 @@ from raftlog.base.text.pasting import to_paste
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
 from raftlog.clients.records.captured.definitions import (
     definitions_topic,
     encode_definition,
     key_of,
 )
+from raftlog.pipelines.job_state.status import job_topic, read_status
 from raftlog.pipelines.jobs.runtime.job_file import NAME
 from raftlog.pipelines.jobs.runtime.removal import delete_topic, has_job, refuse_if_running
 from raftlog.pipelines.jobs.runtime.rights import may_use_topic
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss
-from raftlog.pipelines.pipeline.status import job_topic, read_status
 
 from .options import slot_of
 from .state import Identity, state_partition

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from raftlog.base.codes import Code
 from raftlog.base.protocol.batches import Compression, Record
 from raftlog.clients.admin.queries.records import PartitionClient
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument, NotFound
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument, NotFound
 
 from .options import matches, qualified
 from .state import request_partition

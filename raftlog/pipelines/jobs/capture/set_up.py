@@ -7,7 +7,7 @@ from importlib.resources import files
 
 from raftlog.base.version import VERSION
 from raftlog.clients.admin.queries.partitions import is_pattern
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .connections import parse_url
 from .options import SCHEMA_DEFAULT, CaptureOptions, matches

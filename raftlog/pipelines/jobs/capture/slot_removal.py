@@ -8,7 +8,7 @@ from typing import Final
 from psycopg import errors
 
 from raftlog.base.text.pasting import to_paste
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .connections import Connection, connect, database_errors
 from .copy_stream import CopyStream

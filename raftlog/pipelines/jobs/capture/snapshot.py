@@ -14,8 +14,8 @@ from typing import Final
 from psycopg import errors, sql
 
 from raftlog.base.text.display import counted
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import Unreachable
 from raftlog.clients.records.captured.values import Values, parse_copy_line
 from raftlog.clients.records.delivery_problems import why_key_needed
 from raftlog.pipelines.jobs.runtime.logged import LogOnly

@@ -8,7 +8,7 @@ from typing import Final
 
 import psycopg
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 from .connections import open_connection, servers_of
 from .database import APPLICATION, FAILOVER_VERSION, Database

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from raftlog.base.text.pasting import joined
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definition_reader import DefinitionReader
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of
 from raftlog.pipelines.jobs.runtime.logged import LogOnly

@@ -14,10 +14,10 @@ from typing import Final, NamedTuple
 
 import psycopg
 
-from raftlog.clients.client.errors import Unreachable
+from raftlog.clients.connection.errors import Unreachable
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.failures import explained
 from raftlog.pipelines.jobs.runtime.work import Stopped
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 
 from .connections import Connection, reason_of
 from .continuity import check_slot

@@ -17,11 +17,11 @@ from psycopg.errors import LockNotAvailable
 
 from raftlog.clients.admin.queries.configs import TOPIC, visible_configs
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.records.captured.erasure import POLICY, alter_command, erasure_configs
 from raftlog.clients.records.delivery_problems import why_key_needed
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 
 from .catalog import Table, Types
 from .column_names import UNKNOWN, ambiguous_names, awaits_survey, former_names, numbers_by_name

@@ -26,8 +26,8 @@ from raftlog.clients.admin.queries.configs import (
     describe_configs,
     visible_configs,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotAuthorized, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotAuthorized, Unreachable
 from raftlog.clients.records.captured.definitions import Cut
 from raftlog.clients.records.captured.erasure import (
     CONFIGS,

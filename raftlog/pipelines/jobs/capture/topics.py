@@ -16,8 +16,8 @@ from raftlog.clients.admin.queries.configs import (
     visible_configs,
 )
 from raftlog.clients.admin.queries.topics import create_if_missing, partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
 from raftlog.clients.records.batch_fetcher.ranges import offsets_of, records_in
 from raftlog.clients.records.captured.definitions import definitions_topic
 from raftlog.clients.records.captured.erasure import event_configs

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.records.captured.definitions import Status
-from raftlog.pipelines.pipeline.problems import Cause
+from raftlog.pipelines.job_state.problems import Cause
 
 from .catalog import Table
 from .column_names import awaits_survey

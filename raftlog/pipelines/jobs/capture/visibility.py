@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Collection
 from typing import Final
 
-from raftlog.clients.client.errors import Unreachable
+from raftlog.clients.connection.errors import Unreachable
 
 from .connections import Connection
 

@@ -16,11 +16,11 @@ from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.groups import commits_of, may_list_all_groups
 from raftlog.clients.admin.queries.offsets import LATEST, known_offsets
 from raftlog.clients.admin.queries.rights import lacking_rights
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError, NotAuthorized
-from raftlog.pipelines.pipeline.reports import LIVE_STATES
-from raftlog.pipelines.pipeline.status import REPORT_INTERVAL_S, read_statuses
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
+from raftlog.pipelines.job_state.reports import LIVE_STATES
+from raftlog.pipelines.job_state.status import REPORT_INTERVAL_S, read_statuses
 
 LOOK_S_MAX: Final = 0.5  # An offline topic of another job must not hold up the capture.
 

@@ -19,9 +19,9 @@ from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.offsets import LATEST, OffsetAt, list_offsets
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError, NotFound, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError, NotFound, Unreachable
 from raftlog.clients.records.captured.definitions import (
     Cut,
     Definition,

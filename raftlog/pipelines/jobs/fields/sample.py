@@ -9,7 +9,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.declared_types import Place
 from raftlog.pipelines.tables.changes.newer_records import has_captured_records
 from raftlog.pipelines.tables.scan import Offsets, Scanner

@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.declared_types import ITEM, Place, text_of_place
+from raftlog.pipelines.job_state.open_gaps import LAST_MS, as_gap
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
-from raftlog.pipelines.pipeline.open_gaps import LAST_MS, as_gap
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.formats.places import Places, simple_types
 from raftlog.pipelines.tables.formats.types import UNKNOWN, Type

@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from raftlog.base.text.decoding import encode_argument
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.registry.web import foreign_origin, host_name, is_address
 
 from .refusals import FailedLogin, Refusal

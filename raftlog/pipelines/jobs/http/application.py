@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.base.errors import RaftlogError
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.text.record_types import Record
 from raftlog.pipelines.jobs.runtime.failures import explained, failure_of
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftlog.base.text.decoding import encode_argument
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.text.record_types import Headers, Record
 
 from . import cloud_events, envelopes, forms

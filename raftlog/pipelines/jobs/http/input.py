@@ -10,17 +10,17 @@ from typing import Final
 
 from raftlog.base.errors import RaftlogError
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.schemas.plain_values import topics_with_schemas
 from raftlog.clients.records.shared_producer.publisher import Publisher
+from raftlog.pipelines.job_state.problems import Problem
 from raftlog.pipelines.jobs.runtime.background import quiet_brokers
 from raftlog.pipelines.jobs.runtime.failures import failure_of
 from raftlog.pipelines.jobs.runtime.logged import LogOnly, WarningLog
 from raftlog.pipelines.jobs.runtime.work import Link, OnReport, WorkReport
-from raftlog.pipelines.pipeline.problems import Problem
 
 from . import topics
 from .application import Application

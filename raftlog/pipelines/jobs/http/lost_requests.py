@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from raftlog.pipelines.pipeline.open_gaps import LAST_MS, as_gap
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.traffic import LastRefusal
+from raftlog.pipelines.job_state.open_gaps import LAST_MS, as_gap
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.traffic import LastRefusal
 
 from .options import MESSAGE_BYTES_MAX
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.librdkafka_producer.partitioners import choose_partitioner
-from raftlog.pipelines.pipeline.owners import is_bookkeeping
+from raftlog.pipelines.job_state.owners import is_bookkeeping
 
 from .signatures import SCHEMES
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftlog.base.text.display import counted
-from raftlog.pipelines.pipeline.traffic import LastRefusal
+from raftlog.pipelines.job_state.traffic import LastRefusal
 
 COUNTS_INTERVAL_S: Final = 60.0
 

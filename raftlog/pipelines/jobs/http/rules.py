@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from raftlog.base.config.variables import HTTP_SECRET
 from raftlog.base.text.decoding import NotText, read_text
-from raftlog.clients.client.errors import InvalidArgument, file_error
+from raftlog.clients.connection.errors import InvalidArgument, file_error
 from raftlog.clients.registry.web import is_loopback
 
 from .access import Access

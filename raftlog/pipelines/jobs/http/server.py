@@ -18,7 +18,7 @@ from typing import Final
 from raftlog.base.errors import ConfigError
 from raftlog.base.system.descriptors import raise_limit
 from raftlog.base.system.loops import new_fast_loop
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.registry.web import listen
 
 from .application import Application

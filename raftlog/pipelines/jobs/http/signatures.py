@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from raftlog.base.text.decoding import encode_argument
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .refusals import FailedLogin, Refusal
 from .request import STEP_BYTES, Request, Steps

@@ -10,8 +10,8 @@ from collections import Counter, deque
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.traffic import LastRefusal, Traffic
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.traffic import LastRefusal, Traffic
 
 from .lost_requests import LostRequests
 from .refusal_log import RefusalLog

@@ -12,9 +12,9 @@ from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.queries.configs import TOPIC, visible_configs
 from raftlog.clients.admin.queries.rights import lacking_rights
 from raftlog.clients.admin.queries.topics import create_if_missing, partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.runtime.failures import explained, user_of
 
 from .options import MESSAGE_BYTES_MAX

@@ -25,9 +25,9 @@ from raftlog.base.protocol.acls import (
     ResourceType,
 )
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.wire import check
 
 from .options import MirrorOptions
 from .source import asking

@@ -19,9 +19,9 @@ from raftlog.base.protocol.acls import Operation
 from raftlog.clients.admin.queries.groups import BY_NAME_VERSION_MAX, NO_GENERATION
 from raftlog.clients.admin.queries.rights import lacking_rights, missing_operations
 from raftlog.clients.admin.queries.topics import create_if_missing
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 
 from .acls import AclCopier, rules_of
 from .exclusions import check_exclusions

@@ -20,8 +20,8 @@ from typing import Final
 
 from raftlog.base.ids import Offset, TopicName, TopicPartition
 from raftlog.base.text.display import duration_text, offsets_text
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.fetcher import (
     End,
     Fetched,
@@ -34,9 +34,9 @@ from raftlog.clients.records.batch_fetcher.fetcher import (
 from raftlog.clients.records.batch_fetcher.request_size import BYTES_MAX, RequestSize
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.librdkafka_producer.expiry import JOB_INTERVAL_S, ExpiryWatch
+from raftlog.pipelines.job_state.positions import Loss, Tail
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of
 from raftlog.pipelines.jobs.runtime.work import Obstacle, PossibleLoss
-from raftlog.pipelines.pipeline.positions import Loss, Tail
 
 from .losses import Reason, Stop, diverged
 from .options import MirrorOptions

@@ -17,8 +17,8 @@ from raftlog.base.ids import (
 )
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.queries.groups import may_list_all_groups
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .groups import MAY_BE_HIDDEN
 from .options import MirrorOptions

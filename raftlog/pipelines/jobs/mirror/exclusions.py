@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection
 
 from raftlog.base.ids import TopicName
 from raftlog.base.text.resemblance import resembled
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.reports import JobStatus
 from raftlog.pipelines.jobs.runtime.exclusions import matching_nothing, refusal_of
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.reports import JobStatus
 
 from .options import MirrorOptions, matches
 from .positions import positions_topic

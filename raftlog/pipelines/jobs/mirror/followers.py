@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING
 
 from raftlog.base.ids import Offset, TopicName
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.pipelines.job_state.problems import Problem
 from raftlog.pipelines.jobs.runtime.work import Obstacle
-from raftlog.pipelines.pipeline.problems import Problem
 
 from .groups import LATE_S, GroupCopier
 from .options import MirrorOptions

@@ -33,9 +33,9 @@ from raftlog.clients.admin.queries.groups import (
     may_list_all_groups,
 )
 from raftlog.clients.admin.queries.offsets import EARLIEST, known_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized
-from raftlog.pipelines.pipeline.problems import Problem
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
+from raftlog.pipelines.job_state.problems import Problem
 
 from .queues import Queues, copy_queues, read_queues
 from .reporting import not_copied

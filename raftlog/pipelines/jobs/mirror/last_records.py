@@ -10,8 +10,8 @@ from typing import Final
 from raftlog.base.ids import Offset, TopicPartition
 from raftlog.clients.admin.queries.fetch import FetchedPartition, FetchLimits, fetch_partitions
 from raftlog.clients.admin.queries.offsets import list_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher.ranges import offsets_of, records_in
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.text.record_types import Consumed

@@ -14,9 +14,9 @@ from typing import Final
 
 from raftlog.base.ids import TopicName, TopicPartition
 from raftlog.base.text.shell import shell_command, with_options
+from raftlog.pipelines.job_state.owners import STORED_STOP
 from raftlog.pipelines.jobs.runtime.consent import ID, Consent, Incident, event_of
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss
-from raftlog.pipelines.pipeline.owners import STORED_STOP
 
 LISTED_MAX: Final = 50  # A longer list of partitions would leave no room for advice in a status.
 WITH_PARTITIONS: Final = re.compile(r"(.*) \(partitions((?: [0-9]{1,10})+)\)", re.DOTALL)

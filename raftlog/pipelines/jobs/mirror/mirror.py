@@ -33,23 +33,23 @@ from raftlog.base.protocol.acls import Operation
 from raftlog.base.text.display import offsets_text
 from raftlog.clients.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.clients.admin.queries.rights import lacking_rights
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused, Transient
-from raftlog.clients.client.lookups import EARLIEST, LATEST
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused, Transient
+from raftlog.clients.connection.lookups import EARLIEST, LATEST
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.leaders import DOUBT_S
 from raftlog.clients.records.captured.definitions import places_of
 from raftlog.clients.records.librdkafka_producer.expiry import expiry_configs
+from raftlog.pipelines.job_state import positions as rule
+from raftlog.pipelines.job_state.gaps import note_gap
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of, summary_of
 from raftlog.pipelines.jobs.runtime.failures import explained, failure_of, user_of
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.retries import Retries
 from raftlog.pipelines.jobs.runtime.work import Fenced, Obstacle, OnReport, PossibleLoss, WorkReport
-from raftlog.pipelines.pipeline import positions as rule
-from raftlog.pipelines.pipeline.gaps import note_gap
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 
 from .copier import Copier
 from .differences import other_settings, positions_left_out

@@ -22,17 +22,17 @@ from raftlog.base.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.request_size import RequestSize
 from raftlog.clients.records.identity import Move, Origin, moves_in
+from raftlog.pipelines.job_state.gaps import note_gap
+from raftlog.pipelines.job_state.links import Link
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.work import Fenced, Obstacle, PossibleLoss
 from raftlog.pipelines.jobs.runtime.writer import BATCH_BYTES_MAX
-from raftlog.pipelines.pipeline.gaps import note_gap
-from raftlog.pipelines.pipeline.links import Link
 
 from .last_records import has_copy
 from .losses import Stop, accepting

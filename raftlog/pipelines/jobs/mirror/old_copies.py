@@ -17,9 +17,9 @@ from raftlog.base.ids import GAPS_TOPIC_PREFIX, MIRROR_STOP_CONFIG, TopicName
 from raftlog.base.protocol.acls import WILDCARD, Operation, ResourceType
 from raftlog.clients.admin.queries.rights import lacking_rights
 from raftlog.clients.admin.queries.topics import delete_topic_by_id
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotAuthorized
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotAuthorized
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.identity import Origin
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftlog.base.ids import BROKERS_TOPICS, MIRROR_CONFIGS, MIRROR_GAPS_TOPIC, TopicName
 from raftlog.clients.admin.queries.partitions import is_pattern
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.pipelines.jobs.runtime.consent import Consent
 
 INTERVAL_S_DEFAULT: Final = 5.0

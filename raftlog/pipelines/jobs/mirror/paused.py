@@ -16,15 +16,15 @@ from raftlog.base.ids import (
     TopicPartition,
 )
 from raftlog.clients.admin.queries.offsets import known_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.identity import moves_in
+from raftlog.pipelines.job_state.positions import Loss, Position, Source, advised_bytes, check
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.sources import sources_of
 from raftlog.pipelines.jobs.runtime.consent import summary_of
 from raftlog.pipelines.jobs.runtime.work import WorkReport
-from raftlog.pipelines.pipeline.positions import Loss, Position, Source, advised_bytes, check
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.sources import sources_of
 
 from .options import MirrorOptions
 from .positions import StoredPositions, TopicIds, positions_topic

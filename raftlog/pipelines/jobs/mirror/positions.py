@@ -22,8 +22,8 @@ from raftlog.base.ids import (
     TopicPartition,
 )
 from raftlog.clients.admin.queries.fetch import FetchLimits, fetch_partitions
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.text.record_types import Consumed
 from raftlog.pipelines.jobs.runtime.work import Obstacle, PossibleLoss

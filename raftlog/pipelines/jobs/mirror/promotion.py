@@ -49,9 +49,9 @@ from raftlog.clients.admin.queries.groups import (
     describe_groups,
     list_groups,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused, Unreachable
-from raftlog.clients.client.session import RETRY_PAUSE_S
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused, Unreachable
+from raftlog.clients.connection.session import RETRY_PAUSE_S
 from raftlog.clients.records.identity import Origin
 from raftlog.clients.records.text.record_types import Consumed
 from raftlog.pipelines.jobs.runtime.exclusions import matching_nothing, refusal_of

@@ -32,11 +32,11 @@ from raftlog.clients.admin.queries.groups import (
 )
 from raftlog.clients.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.clients.admin.queries.shares import ShareOffset, set_share_offsets, share_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
 from raftlog.clients.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.node.core.coordinators.share.batches import StateBatch, below, combined
-from raftlog.pipelines.pipeline.owners import has_ordered_workers
+from raftlog.pipelines.job_state.owners import has_ordered_workers
 
 from .source import or_raise
 from .topics import Ends

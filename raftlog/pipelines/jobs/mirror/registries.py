@@ -9,8 +9,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.schemas.registry import Failing, Missing, SchemaRegistry
 from raftlog.clients.records.schemas.registry_access import PREFIX, open_registry
 from raftlog.clients.registry.contexts import ALL_CONTEXTS, context_of

@@ -9,13 +9,13 @@ from typing import Final
 
 from raftlog.base.config.topic import keeps_every_key
 from raftlog.base.ids import Offset, TopicName, TopicPartition
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.pipelines.job_state.positions import Continue, is_near
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.consent import Consent
 from raftlog.pipelines.jobs.runtime.failures import failure_of
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss, WorkReport
-from raftlog.pipelines.pipeline.positions import Continue, is_near
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 
 from .source import SourceTopic, name_open_transaction
 from .topics import MirroredPartition, MirroredTopic, wall_ms

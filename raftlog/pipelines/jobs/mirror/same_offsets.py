@@ -29,11 +29,11 @@ from raftlog.base.ids import (
 )
 from raftlog.clients.admin.queries.configs import SET, Change
 from raftlog.clients.admin.queries.offsets import delete_records
-from raftlog.clients.client.brokers import NO_LEADER, Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Refused
-from raftlog.clients.client.lookups import ALL_IN_SYNC, addresses_in
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import error_of
+from raftlog.clients.connection.brokers import NO_LEADER, Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Refused
+from raftlog.clients.connection.lookups import ALL_IN_SYNC, addresses_in
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import error_of
 from raftlog.clients.records.batch_fetcher.broker_threads import (
     ANSWER_S_MAX,
     Address,

@@ -19,8 +19,8 @@ from raftlog.base.extras import needed_for
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import SCHEMAS_TOPIC, TopicName
 from raftlog.base.protocol.partial_batches import content_of
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.unpacking import BATCH_BYTES_MAX, Packed, unreadable
 from raftlog.clients.records.formats.problems import BeyondLimit, Mismatch
 from raftlog.clients.records.schemas.codec import (

@@ -20,11 +20,11 @@ import msgspec
 
 from raftlog.base.extras import needed_for
 from raftlog.base.ids import TopicName
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.contexts import ENDS
 from raftlog.clients.registry.records import StoredSchema
-from raftlog.pipelines.pipeline.problems import Problem
+from raftlog.pipelines.job_state.problems import Problem
 
 from .options import MirrorOptions
 from .reporting import not_copied

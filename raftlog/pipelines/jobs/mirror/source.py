@@ -32,16 +32,16 @@ from raftlog.clients.admin.queries.configs import (
 )
 from raftlog.clients.admin.queries.offsets import OffsetAt, list_offsets
 from raftlog.clients.admin.queries.transactions import open_transactions, owners_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized
-from raftlog.clients.client.lookups import EARLIEST, LATEST
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.lookups import EARLIEST, LATEST
 from raftlog.clients.records.captured.definitions import is_definitions_topic, places_of
 from raftlog.clients.records.captured.erasure import cut_period_ms_of
 from raftlog.clients.records.identity import Move, Origin, moves_in
 from raftlog.node.core.controller.first_epochs import follows_restore
+from raftlog.pipelines.job_state.positions import Retention
 from raftlog.pipelines.jobs.runtime.failures import explained
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss
-from raftlog.pipelines.pipeline.positions import Retention
 
 from .losses import Stop
 

@@ -1,7 +1,7 @@
 """Notices topics whose records wait, whatever the cause, even while the other topics move.
 
 The target's cluster can't see the source, so the mirror applies the rule of
-pipelines/pipeline/verdict.py.
+pipelines/job_state/verdict.py.
 """
 
 from __future__ import annotations
@@ -11,15 +11,15 @@ from contextlib import suppress
 
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.pipelines.pipeline.assessment import transactional_ids
-from raftlog.pipelines.pipeline.backlogs import backlogs_of
-from raftlog.pipelines.pipeline.positions import Backlog
-from raftlog.pipelines.pipeline.problems import Problem
-from raftlog.pipelines.pipeline.reports import Wait
-from raftlog.pipelines.pipeline.verdict import late_waits, standstills, transaction_problems
-from raftlog.pipelines.pipeline.waits import WaitClock
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.assessment import transactional_ids
+from raftlog.pipelines.job_state.backlogs import backlogs_of
+from raftlog.pipelines.job_state.positions import Backlog
+from raftlog.pipelines.job_state.problems import Problem
+from raftlog.pipelines.job_state.reports import Wait
+from raftlog.pipelines.job_state.verdict import late_waits, standstills, transaction_problems
+from raftlog.pipelines.job_state.waits import WaitClock
 
 from .topics import MirroredPartition, wall_ms
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 
 from raftlog.base.ids import Offset, TopicName, TopicPartition
 from raftlog.base.protocol.batches import BatchHeader
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.identity import Origin
 from raftlog.clients.records.text.record_types import Consumed
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss

@@ -22,13 +22,13 @@ from typing import Final
 from raftlog.base.config.successors import RETENTION_LIMITS
 from raftlog.base.config.topic import keeps_every_key
 from raftlog.base.ids import MIRROR_RETENTION_CONFIG, TopicName
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.erasure import is_ready_for_compaction
 from raftlog.clients.records.identity import Origin
+from raftlog.pipelines.job_state.positions import Retention
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.work import Obstacle
-from raftlog.pipelines.pipeline.positions import Retention
 
 from .source import TUNING_CONFIGS, Config, SourceTopic, values_of
 from .target_topics import set_configs

@@ -19,11 +19,11 @@ from raftlog.clients.admin.queries.topics import (
     create_partitions,
     default_replication_factor,
 )
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.pipelines.job_state.gaps import clear_gap
+from raftlog.pipelines.job_state.links import Link
 from raftlog.pipelines.jobs.runtime.work import Obstacle
-from raftlog.pipelines.pipeline.gaps import clear_gap
-from raftlog.pipelines.pipeline.links import Link
 
 from .options import MirrorOptions
 from .source import (

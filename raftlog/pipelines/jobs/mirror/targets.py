@@ -7,8 +7,8 @@ from typing import Final
 
 from raftlog.base.codes import ApiKey
 from raftlog.clients.admin.queries.cluster import is_raftlog
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 
 from .options import MirrorOptions

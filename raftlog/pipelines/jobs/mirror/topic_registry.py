@@ -13,10 +13,10 @@ from raftlog.base.ids import SCHEMAS_TOPIC, Offset, TopicId, TopicPartition
 from raftlog.base.protocol.acls import Operation
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.rights import lacking_rights
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.wire import check
 from raftlog.clients.records.batch_fetcher.single_fetch import read_windows
 from raftlog.clients.records.schemas.registry_access import USER_INFO
 from raftlog.clients.registry.records import MODE, StoredSchema

@@ -13,11 +13,8 @@ from enum import Enum, auto
 from typing import Any, Final
 
 from raftlog.base.ids import Offset, TopicName, TopicPartition
-from raftlog.clients.client.errors import ClientError, Transient
-from raftlog.pipelines.jobs.runtime.consent import Incident, event_of
-from raftlog.pipelines.jobs.runtime.failures import failure_of
-from raftlog.pipelines.jobs.runtime.retries import Retries
-from raftlog.pipelines.pipeline.positions import (
+from raftlog.clients.connection.errors import ClientError, Transient
+from raftlog.pipelines.job_state.positions import (
     Backlog,
     Continue,
     Loss,
@@ -26,7 +23,10 @@ from raftlog.pipelines.pipeline.positions import (
     Timer,
     check,
 )
-from raftlog.pipelines.pipeline.problems import Problem
+from raftlog.pipelines.job_state.problems import Problem
+from raftlog.pipelines.jobs.runtime.consent import Incident, event_of
+from raftlog.pipelines.jobs.runtime.failures import failure_of
+from raftlog.pipelines.jobs.runtime.retries import Retries
 
 from .losses import Reason, Stop
 from .source import Bounds, SourceTopic

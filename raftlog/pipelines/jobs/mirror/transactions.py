@@ -18,9 +18,9 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicName
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Transient, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Transient, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.request_size import RequestSize
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.text.record_types import Consumed

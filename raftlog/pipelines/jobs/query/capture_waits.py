@@ -7,12 +7,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotAuthorized
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotAuthorized
 from raftlog.clients.records.captured.checkpoints import Heartbeat
+from raftlog.pipelines.job_state.reports import WORKING_STATES, JobState
+from raftlog.pipelines.job_state.status import has_job_topic, read_status
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
-from raftlog.pipelines.pipeline.reports import WORKING_STATES, JobState
-from raftlog.pipelines.pipeline.status import has_job_topic, read_status
 from raftlog.pipelines.tables.scan import Offsets
 
 from .common_point import Awaited

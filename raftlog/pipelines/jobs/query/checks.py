@@ -10,7 +10,7 @@ from glob import glob
 import duckdb
 
 from raftlog.clients.admin.queries.topics import create_topics
-from raftlog.clients.client.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
 from raftlog.pipelines.jobs.runtime.rights import may_use_topic, transaction_problems
 from raftlog.pipelines.jobs.runtime.work import MissingSource
 from raftlog.pipelines.tables.client import TableClient

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from raftlog.base.ids import CAPTURE_TOPIC_PREFIX, Offset, TopicPartition
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.errors import NotAuthorized
+from raftlog.clients.connection.errors import NotAuthorized
 from raftlog.clients.records.batch_fetcher.ranges import records_in
 from raftlog.clients.records.captured.checkpoints import TableProgress
 from raftlog.pipelines.tables.client import TableClient

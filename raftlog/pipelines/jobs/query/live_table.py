@@ -15,15 +15,15 @@ import pyarrow as pa
 
 from raftlog.base.ids import MIRROR_SOURCE_CONFIG
 from raftlog.base.text.display import counted, size_text
-from raftlog.clients.client.errors import NotAuthorized
+from raftlog.clients.connection.errors import NotAuthorized
 from raftlog.clients.records.captured.definitions import Definition, places_text
 from raftlog.clients.records.identity import mirror_configs
 from raftlog.clients.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
 from raftlog.clients.records.record_reader.reader import Events
+from raftlog.pipelines.job_state.positions import Retention
 from raftlog.pipelines.jobs.fields.watch import places_of
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.work import Obstacle, PossibleLoss
-from raftlog.pipelines.pipeline.positions import Retention
 from raftlog.pipelines.tables.changes.captured import checked_definition, has_other_producer
 from raftlog.pipelines.tables.changes.layout import EVENT_US, UNAVAILABLE
 from raftlog.pipelines.tables.changes.newer_records import has_captured_records, has_newer_records

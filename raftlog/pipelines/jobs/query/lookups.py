@@ -11,12 +11,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.base.text.display import duration_text
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.record_reader.reader import Events
+from raftlog.pipelines.job_state.problems import Problem
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.retries import pause
 from raftlog.pipelines.jobs.runtime.work import PossiblyStale
-from raftlog.pipelines.pipeline.problems import Problem
 from raftlog.pipelines.tables.changes.captured import gone_gap
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.formats.places import simple_types

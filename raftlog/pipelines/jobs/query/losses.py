@@ -6,9 +6,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 
 from raftlog.base.ids import TopicPartition
-from raftlog.pipelines.jobs.runtime.consent import Incident, event_of, incident_of, stop_at
-from raftlog.pipelines.jobs.runtime.work import PossibleLoss, PossiblyStale, PossiblyTruncated
-from raftlog.pipelines.pipeline.positions import (
+from raftlog.pipelines.job_state.positions import (
     Loss,
     Reason,
     Retention,
@@ -16,6 +14,8 @@ from raftlog.pipelines.pipeline.positions import (
     check,
     is_same_topic,
 )
+from raftlog.pipelines.jobs.runtime.consent import Incident, event_of, incident_of, stop_at
+from raftlog.pipelines.jobs.runtime.work import PossibleLoss, PossiblyStale, PossiblyTruncated
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.last_records import tails_of
 from raftlog.pipelines.tables.scan import Offsets, Scanner, Topic

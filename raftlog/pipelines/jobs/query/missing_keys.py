@@ -8,9 +8,9 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from raftlog.pipelines.job_state.open_gaps import as_gap
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.fields.rule import SHORT_RUN
-from raftlog.pipelines.pipeline.open_gaps import as_gap
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 from raftlog.pipelines.tables.columns import KEY
 
 RECORDS_MIN: Final = SHORT_RUN  # First so many records with a key, and then so many without one.

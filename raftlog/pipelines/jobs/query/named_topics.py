@@ -9,8 +9,8 @@ from dataclasses import replace
 import duckdb
 
 from raftlog.clients.admin.queries.groups import commits_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument, NotAuthorized
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument, NotAuthorized
 from raftlog.pipelines.jobs.runtime.work import Obstacle
 from raftlog.pipelines.tables.sql.engine import OFFLINE
 from raftlog.pipelines.tables.sql.short_names import ShortNames

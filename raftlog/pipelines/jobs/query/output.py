@@ -6,8 +6,8 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.pipelines.pipeline.positions import Retention
-from raftlog.pipelines.pipeline.problems import Problem
+from raftlog.pipelines.job_state.positions import Retention
+from raftlog.pipelines.job_state.problems import Problem
 from raftlog.pipelines.tables.columns import HEADERS, KEY, TIMESTAMP, TOMBSTONE
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ import sys
 from typing import Final
 
 from raftlog.base.extras import needed_for
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 HYPHENATED_TABLE: Final = re.compile(r"(?i)\b(?:from|join)\s+([\w.]+-[\w.-]+)")
 

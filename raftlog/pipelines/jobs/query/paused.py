@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from raftlog.clients.admin.job_groups import has_query_position
 from raftlog.clients.admin.queries.groups import commits_of, stable_commits_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.runtime.writer import TransactionalWriter
 
 from .options import group_of

@@ -15,8 +15,8 @@ import msgspec
 
 from raftlog.base.ids import NO_LEADER_EPOCH, SQL_MARK, TopicPartition
 from raftlog.clients.admin.queries.groups import Commit
+from raftlog.pipelines.job_state import positions
 from raftlog.pipelines.jobs.runtime.work import Obstacle
-from raftlog.pipelines.pipeline import positions
 from raftlog.pipelines.tables.last_records import LastRecord
 
 PREFIX: Final = f"{SQL_MARK} 1 "

@@ -18,7 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.captured.definitions import Definition
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.jobs.runtime.logged import LogOnly

@@ -11,8 +11,8 @@ from typing import Final
 from raftlog.base.config.successors import RETENTION_LIMITS
 from raftlog.base.text.display import duration_text
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import InvalidArgument, NotAuthorized
-from raftlog.pipelines.pipeline.positions import Retention
+from raftlog.clients.connection.errors import InvalidArgument, NotAuthorized
+from raftlog.pipelines.job_state.positions import Retention
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.scan import Scanner, Topic
 

@@ -14,11 +14,11 @@ from contextlib import closing
 from typing import Final
 
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import InvalidArgument, NotAuthorized, NotFound
+from raftlog.clients.connection.errors import InvalidArgument, NotAuthorized, NotFound
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.text.record_types import ANY_PARTITION, NOW, Record
-from raftlog.pipelines.pipeline.bad_records import BadRecords, table_id_of
-from raftlog.pipelines.pipeline.problems import Cause, Problem
+from raftlog.pipelines.job_state.bad_records import BadRecords, table_id_of
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.origin import last_headers
 from raftlog.pipelines.tables.scan import Scanner

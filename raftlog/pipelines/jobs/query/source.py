@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.codec import Part
 from raftlog.clients.records.schemas.conversion import subject_of

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import msgspec
 import pyarrow as pa
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.tables.changes.newer_records import has_newer_records, records_by_columns

@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from raftlog.base.ids import STEP_HEADER
-from raftlog.clients.client.errors import NotFound
+from raftlog.clients.connection.errors import NotFound
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.origin import last_headers

@@ -18,8 +18,11 @@ import numpy as np
 import pyarrow as pa
 
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
 from raftlog.clients.records.record_reader.reader import Events
+from raftlog.pipelines.job_state.bad_records import BadRecords
+from raftlog.pipelines.job_state.open_gaps import as_gap, in_result
+from raftlog.pipelines.job_state.problems import KEEPS_LAST_ROWS, Cause, Problem
 from raftlog.pipelines.jobs.fields.watch import FieldWatch
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.retries import Retries, pause
@@ -30,9 +33,6 @@ from raftlog.pipelines.jobs.runtime.work import (
     Stopped,
     WorkReport,
 )
-from raftlog.pipelines.pipeline.bad_records import BadRecords
-from raftlog.pipelines.pipeline.open_gaps import as_gap, in_result
-from raftlog.pipelines.pipeline.problems import KEEPS_LAST_ROWS, Cause, Problem
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.last_records import last_records_of
 from raftlog.pipelines.tables.scan import Chunk, Offsets, Scanner, Topic, count_of

@@ -10,7 +10,7 @@ from typing import Final
 import duckdb
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.jobs.runtime.work import Obstacle
 from raftlog.pipelines.tables.formats.nested_casts import cast_rows
 from raftlog.pipelines.tables.sql.text import quoted_name

@@ -18,7 +18,7 @@ from raftlog.base.codes import Code
 from raftlog.base.ids import STEP_HEADER, WINDOW_HEADER
 from raftlog.clients.admin.queries.groups import commits_of, delete_offsets, stable_commits_of
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.errors import (
     InvalidArgument,
     NotAuthorized,
     Refused,
@@ -44,6 +44,8 @@ from raftlog.clients.records.librdkafka_producer.topic_partitioner import (
 )
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.text.record_types import Headers, Record
+from raftlog.pipelines.job_state.gaps import clear_gap, note_gap
+from raftlog.pipelines.job_state.positions import Retention
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of
 from raftlog.pipelines.jobs.runtime.work import Fenced, Link, PossibleLoss, PossiblyTruncated
 from raftlog.pipelines.jobs.runtime.writer import (
@@ -52,8 +54,6 @@ from raftlog.pipelines.jobs.runtime.writer import (
     TransactionalWriter,
     timeout_limit_s,
 )
-from raftlog.pipelines.pipeline.gaps import clear_gap, note_gap
-from raftlog.pipelines.pipeline.positions import Retention
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.scan import Offsets, Scanner, Topic
 

@@ -12,13 +12,13 @@ from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.topics import create_if_missing
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.errors import (
     InvalidArgument,
     NotAuthorized,
     NotFound,
     Unreachable,
 )
-from raftlog.clients.client.session import RETRY_PAUSE_S
+from raftlog.clients.connection.session import RETRY_PAUSE_S
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.scan import Topic

@@ -13,12 +13,12 @@ from typing import Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import size_text
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.record_reader.reader import Events
+from raftlog.pipelines.job_state import positions
 from raftlog.pipelines.jobs.runtime.consent import incident_of, stop_at
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.work import Obstacle
-from raftlog.pipelines.pipeline import positions
 from raftlog.pipelines.tables.changes.captured import has_whole_snapshot
 from raftlog.pipelines.tables.sql.captured.queries import OtherAnswer
 

@@ -17,10 +17,10 @@ import pyarrow as pa
 
 from raftlog.base.text.display import counted, iso_time, size_text
 from raftlog.clients.records.librdkafka_producer.expiry import LIKELY_SECONDS
+from raftlog.pipelines.job_state.open_gaps import GAPS_MAX, as_gap
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.work import Obstacle
-from raftlog.pipelines.pipeline.open_gaps import GAPS_MAX, as_gap
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.columns import OFFSET, PARTITION, TIMESTAMP_TYPE
 from raftlog.pipelines.tables.scan import Offsets, Scanner, Topic

@@ -1,6 +1,6 @@
 """The runtime of long-running tools, which all kinds of jobs share.
 
-Start with work.py, then runner.py. The rule for positions is in pipelines/pipeline/positions.py.
+Start with work.py, then runner.py. The rule for positions is in pipelines/job_state/positions.py.
 
 work.py        the interface between a tool and the runtime, and its errors
 consent.py     decides whether a person has accepted a loss or a change

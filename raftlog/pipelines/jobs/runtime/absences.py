@@ -14,12 +14,12 @@ from typing import Final, NamedTuple
 
 from raftlog.base.errors import RaftlogError
 from raftlog.clients.admin.queries.cluster import is_raftlog
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus, with_failure
-from raftlog.pipelines.pipeline.status import (
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus, with_failure
+from raftlog.pipelines.job_state.status import (
     REPORT_INTERVAL_S,
     UNKNOWN,
     StatusWriter,

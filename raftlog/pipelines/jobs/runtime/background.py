@@ -7,10 +7,10 @@ from dataclasses import fields
 from typing import Final
 
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 
 PROBE_S: Final = 0.5
 

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftlog.base.text.shell import shell_command
-from raftlog.pipelines.pipeline.positions import Loss, Reason
-from raftlog.pipelines.pipeline.questions import Question
+from raftlog.pipelines.job_state.positions import Loss, Reason
+from raftlog.pipelines.job_state.questions import Question
 
 from .work import Decisions, PossibleLoss, PossiblyTruncated
 

@@ -13,10 +13,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.errors import ConfigError
-from raftlog.clients.client.errors import Transient
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import Transient
+from raftlog.clients.connection.session import Session
 from raftlog.clients.registry.embedded import stopping_registries
-from raftlog.pipelines.pipeline.problems import CAUSES, Form
+from raftlog.pipelines.job_state.problems import CAUSES, Form
 
 from .work import OnReport, Stopped, Task, Work, WorkReport
 

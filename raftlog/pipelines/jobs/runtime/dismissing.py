@@ -7,16 +7,16 @@ from typing import NamedTuple
 
 from raftlog.base.codes import Code
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound
-from raftlog.pipelines.pipeline.bad_records import BadRecords, Mark
-from raftlog.pipelines.pipeline.dismissals import Dismissals
-from raftlog.pipelines.pipeline.links import Difference
-from raftlog.pipelines.pipeline.open_gaps import gaps_in, mark_of
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.problems import Cause, Problem, differences_in
-from raftlog.pipelines.pipeline.reports import with_variable_names
-from raftlog.pipelines.pipeline.status import job_topic, read_status
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotFound
+from raftlog.pipelines.job_state.bad_records import BadRecords, Mark
+from raftlog.pipelines.job_state.dismissals import Dismissals
+from raftlog.pipelines.job_state.links import Difference
+from raftlog.pipelines.job_state.open_gaps import gaps_in, mark_of
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.problems import Cause, Problem, differences_in
+from raftlog.pipelines.job_state.reports import with_variable_names
+from raftlog.pipelines.job_state.status import job_topic, read_status
 
 from .removal import has_job
 from .rights import may_use_topic

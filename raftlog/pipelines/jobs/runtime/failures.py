@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftlog.base.codes import Code
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.errors import (
     BadClientFile,
     ClientError,
     InvalidArgument,
@@ -21,8 +21,8 @@ from raftlog.clients.client.errors import (
     SubjectForbidden,
     Unreachable,
 )
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.problems import Cause, Problem
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.problems import Cause, Problem
 
 CHAIN_LENGTH_MAX: Final = 20
 # A runner learns only the last line of a process that could not start. These words give the cause.

@@ -6,12 +6,12 @@ import time
 from typing import Final
 
 from raftlog.base.errors import RaftlogError
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import ClientError
-from raftlog.pipelines.pipeline.open_gaps import gaps_in, lacking_gaps
-from raftlog.pipelines.pipeline.problems import Problem
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import DEAD_AFTER_S, stored_status
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.open_gaps import gaps_in, lacking_gaps
+from raftlog.pipelines.job_state.problems import Problem
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import DEAD_AFTER_S, stored_status
 
 # Instances that all serve take over each other's gaps, before the report of one that has ended
 # stops counting.

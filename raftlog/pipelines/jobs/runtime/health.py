@@ -12,8 +12,8 @@ from dataclasses import replace
 from typing import Final
 
 from raftlog.base.text.display import duration_text
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import STUCK_AFTER_S, JobState
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import STUCK_AFTER_S, JobState
 
 from .work import Link, PossibleLoss, WorkReport
 

@@ -16,12 +16,12 @@ from raftlog.base.errors import RaftlogError
 from raftlog.base.protocol.acls import Operation
 from raftlog.clients.admin.queries.rights import lacking_rights
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.reports import Checkpoint, JobStatus, Request
-from raftlog.pipelines.pipeline.requests import Requests, newest_of
-from raftlog.pipelines.pipeline.status import job_topic, stored_status
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.reports import Checkpoint, JobStatus, Request
+from raftlog.pipelines.job_state.requests import Requests, newest_of
+from raftlog.pipelines.job_state.status import job_topic, stored_status
 
 from .background import quiet_brokers
 from .job_file import Job

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from raftlog.base.text.decoding import NotText, read_text
-from raftlog.clients.client.errors import InvalidArgument, file_error
-from raftlog.pipelines.pipeline.kinds import KINDS
-from raftlog.pipelines.pipeline.problems import Cause
+from raftlog.clients.connection.errors import InvalidArgument, file_error
+from raftlog.pipelines.job_state.kinds import KINDS
+from raftlog.pipelines.job_state.problems import Cause
 
 from .sections import line_of, parse_sections
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from raftlog.base.text.display import iso_time
-from raftlog.pipelines.pipeline.reports import LOGGED_KEPT_S
+from raftlog.pipelines.job_state.reports import LOGGED_KEPT_S
 
 from .work import OnReport, WorkReport
 

@@ -10,10 +10,10 @@ import threading
 import time
 from dataclasses import replace
 
-from raftlog.pipelines.pipeline.open_gaps import GAP
-from raftlog.pipelines.pipeline.problems import Problem
-from raftlog.pipelines.pipeline.questions import ids_in
-from raftlog.pipelines.pipeline.reports import WORKING_STATES, JobState, JobStatus, Refill
+from raftlog.pipelines.job_state.open_gaps import GAP
+from raftlog.pipelines.job_state.problems import Problem
+from raftlog.pipelines.job_state.questions import ids_in
+from raftlog.pipelines.job_state.reports import WORKING_STATES, JobState, JobStatus, Refill
 
 from .health import Health
 from .work import Decisions, WorkReport

@@ -12,9 +12,9 @@ from typing import Final
 
 import msgspec
 
-from raftlog.pipelines.pipeline.control import first_failure, has_failed
-from raftlog.pipelines.pipeline.questions import is_only_change
-from raftlog.pipelines.pipeline.reports import JobStatus
+from raftlog.pipelines.job_state.control import first_failure, has_failed
+from raftlog.pipelines.job_state.questions import is_only_change
+from raftlog.pipelines.job_state.reports import JobStatus
 
 MARK: Final = "raftlog-outcome: "
 STANDBY: Final = "standby"

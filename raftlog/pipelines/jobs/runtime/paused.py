@@ -9,12 +9,12 @@ from dataclasses import replace
 from typing import Final
 
 from raftlog.base.errors import RaftlogError
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized
-from raftlog.pipelines.pipeline.dismissals import without_dismissed
-from raftlog.pipelines.pipeline.problems import Cause, Form, form_of
-from raftlog.pipelines.pipeline.reports import JobState, JobStatus, with_notes, with_problems
-from raftlog.pipelines.pipeline.status import stored_status
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
+from raftlog.pipelines.job_state.dismissals import without_dismissed
+from raftlog.pipelines.job_state.problems import Cause, Form, form_of
+from raftlog.pipelines.job_state.reports import JobState, JobStatus, with_notes, with_problems
+from raftlog.pipelines.job_state.status import stored_status
 
 from .observed import Observed
 from .renewal import Renewal

@@ -17,12 +17,12 @@ from typing import Final
 from raftlog.base.protocol.acls import Operation
 from raftlog.base.system.pipes import is_reader_gone
 from raftlog.clients.admin.queries.rights import lacking_rights
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.reports import LIVE_STATES, JobStatus
-from raftlog.pipelines.pipeline.same_work import is_same_work, may_replace, without_date
-from raftlog.pipelines.pipeline.status import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.reports import LIVE_STATES, JobStatus
+from raftlog.pipelines.job_state.same_work import is_same_work, may_replace, without_date
+from raftlog.pipelines.job_state.status import (
     UNKNOWN,
     has_job_topic,
     job_topic,

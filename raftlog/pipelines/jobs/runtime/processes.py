@@ -23,7 +23,7 @@ from raftlog.clients.children.processes import (
     tell_running,
 )
 from raftlog.clients.children.variables_file import VariablesFile, set_environment
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from .absences import Absences, Home
 from .job_file import VARIABLE, Job, JobFile, Mistake

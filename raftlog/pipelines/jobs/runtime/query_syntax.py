@@ -11,7 +11,7 @@ import sys
 from collections.abc import Mapping
 from typing import Final
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 
 COMMAND: Final = (sys.executable, "-P", "-m", "raftlog.pipelines.jobs.query.parse_only")
 PARSE_S_MAX: Final = 30.0

@@ -18,9 +18,9 @@ from raftlog.base.text.passwords import (
     without_passwords,
     without_secrets,
 )
-from raftlog.clients.client.errors import InvalidArgument
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.links import Destination
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.links import Destination
 
 from .job_file import VARIABLE, Job, with_variables
 

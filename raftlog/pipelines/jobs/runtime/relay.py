@@ -16,17 +16,17 @@ from typing import Final, NamedTuple
 from raftlog.base.errors import RaftlogError
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.cluster import is_raftlog
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.reports import (
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.reports import (
     LIVE_STATES,
     JobStatus,
     continued,
     with_failure,
     without_details,
 )
-from raftlog.pipelines.pipeline.status import REPORT_INTERVAL_S, StatusWriter, stored_status
+from raftlog.pipelines.job_state.status import REPORT_INTERVAL_S, StatusWriter, stored_status
 
 from .background import quiet_brokers, wait_for_last_report
 from .observed import gist_of

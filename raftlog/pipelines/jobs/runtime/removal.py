@@ -8,13 +8,13 @@ from raftlog.base.codes import Code
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.queries.groups import delete_group
 from raftlog.clients.admin.queries.topics import delete_topics
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotFound
-from raftlog.clients.client.wire import check
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.same_work import supersedes
-from raftlog.pipelines.pipeline.status import is_running as is_running
-from raftlog.pipelines.pipeline.status import job_topic
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotFound
+from raftlog.clients.connection.wire import check
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.same_work import supersedes
+from raftlog.pipelines.job_state.status import is_running as is_running
+from raftlog.pipelines.job_state.status import job_topic
 
 
 def has_job(brokers: Brokers, name: str) -> bool:

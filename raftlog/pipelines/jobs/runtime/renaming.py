@@ -7,9 +7,9 @@ from dataclasses import replace
 from raftlog.base.ids import JOB_TOPIC_PREFIX
 from raftlog.base.protocol.acls import Operation
 from raftlog.clients.admin.queries.rights import lacking_rights
-from raftlog.clients.client.brokers import Brokers
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import read_statuses
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import read_statuses
 
 from .job_file import Job
 

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from raftlog.base.errors import RaftlogError
-from raftlog.clients.client.errors import ClientError
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.reports import JobStatus, with_notes
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.reports import JobStatus, with_notes
 
 from .work import Task
 

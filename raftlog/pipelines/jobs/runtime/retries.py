@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftlog.base.backoff import Backoff
-from raftlog.clients.client.errors import (
+from raftlog.clients.connection.errors import (
     ClientError,
     InvalidArgument,
     NotAuthorized,
@@ -25,7 +25,7 @@ from raftlog.clients.client.errors import (
     Transient,
     Unreachable,
 )
-from raftlog.pipelines.pipeline.problems import Problem
+from raftlog.pipelines.job_state.problems import Problem
 
 from .failures import failure_of
 from .logged import LogOnly

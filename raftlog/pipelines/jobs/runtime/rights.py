@@ -6,12 +6,12 @@ from typing import Final
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.clients.admin.queries.topics import create_if_missing
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotAuthorized
-from raftlog.clients.client.lookups import TRANSACTION, metadata_request
-from raftlog.clients.client.wire import check
-from raftlog.pipelines.pipeline.own_topics import TOPIC_CONFIGS
-from raftlog.pipelines.pipeline.status import job_topic
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotAuthorized
+from raftlog.clients.connection.lookups import TRANSACTION, metadata_request
+from raftlog.clients.connection.wire import check
+from raftlog.pipelines.job_state.own_topics import TOPIC_CONFIGS
+from raftlog.pipelines.job_state.status import job_topic
 
 # The bits of the operations in a response's authorized operations.
 BITS: Final = {"READ": 1 << 3, "WRITE": 1 << 4, "DELETE": 1 << 6}

@@ -19,14 +19,14 @@ from functools import partial
 from typing import Final
 
 from raftlog.base.errors import RaftlogError
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.bad_records import bad_tables_in
-from raftlog.pipelines.pipeline.dismissals import Dismissals, may_be_dismissed
-from raftlog.pipelines.pipeline.open_gaps import lacking_gaps, without_superseded
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import (
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.bad_records import bad_tables_in
+from raftlog.pipelines.job_state.dismissals import Dismissals, may_be_dismissed
+from raftlog.pipelines.job_state.open_gaps import lacking_gaps, without_superseded
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import (
     JobState,
     JobStatus,
     Refill,
@@ -34,12 +34,12 @@ from raftlog.pipelines.pipeline.reports import (
     Run,
     with_problems,
 )
-from raftlog.pipelines.pipeline.status import (
+from raftlog.pipelines.job_state.status import (
     REPORT_INTERVAL_S,
     StatusWriter,
     stored_status,
 )
-from raftlog.pipelines.pipeline.waits import WaitWatch
+from raftlog.pipelines.job_state.waits import WaitWatch
 
 from .consent import ID
 from .failures import crash_of, failure_of, user_of

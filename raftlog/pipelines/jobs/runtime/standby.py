@@ -12,9 +12,9 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import ClientError, Refused
-from raftlog.pipelines.pipeline.status import ensure_job_topic, job_topic
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.pipelines.job_state.status import ensure_job_topic, job_topic
 
 from .credentials import LibrdkafkaLogin
 

@@ -7,8 +7,8 @@ from typing import Final
 
 from raftlog.base.codes import ApiKey
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.reports import Throttle
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.reports import Throttle
 
 from .failures import user_of
 from .work import Task

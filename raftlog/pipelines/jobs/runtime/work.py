@@ -9,13 +9,13 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from raftlog.clients.client.errors import ClientError, Transient
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.links import Destination as Destination
-from raftlog.pipelines.pipeline.links import Difference as Difference
-from raftlog.pipelines.pipeline.links import Link as Link
-from raftlog.pipelines.pipeline.problems import Cause, Form, Problem, details_in, differences_in
-from raftlog.pipelines.pipeline.traffic import Traffic
+from raftlog.clients.connection.errors import ClientError, Transient
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.links import Destination as Destination
+from raftlog.pipelines.job_state.links import Difference as Difference
+from raftlog.pipelines.job_state.links import Link as Link
+from raftlog.pipelines.job_state.problems import Cause, Form, Problem, details_in, differences_in
+from raftlog.pipelines.job_state.traffic import Traffic
 
 
 class PossibleLoss(ClientError):

@@ -17,10 +17,10 @@ from raftlog.base.extras import needed_for
 from raftlog.base.ids import TopicName, TopicPartition
 from raftlog.clients.admin.queries.configs import BROKER, visible_configs
 from raftlog.clients.admin.queries.groups import Commit
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Refused, Unreachable
-from raftlog.clients.client.lookups import TRANSACTION
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Refused, Unreachable
+from raftlog.clients.connection.lookups import TRANSACTION
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.delivery_problems import error_of_kind, why_refused
 from raftlog.clients.records.librdkafka_producer.producers import (
     LINGER_MS,
@@ -34,7 +34,7 @@ from raftlog.clients.records.librdkafka_producer.transaction_calls import (
     finish,
     kafka_error_of,
 )
-from raftlog.pipelines.pipeline.problems import Cause
+from raftlog.pipelines.job_state.problems import Cause
 
 from .credentials import LibrdkafkaLogin
 from .failures import explained, failure_of

@@ -6,9 +6,9 @@ from contextlib import closing
 from typing import Final
 
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotFound, SubjectForbidden, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotFound, SubjectForbidden, Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.captured.definitions import places_text
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.jobs.capture.options import truncation_topic

@@ -20,7 +20,7 @@ from raftlog.base.extras import needed_for, require
 from raftlog.base.text.passwords import without_passwords
 from raftlog.clients.admin.bookkeeping import is_read_by
 from raftlog.clients.admin.queries.partitions import is_pattern
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.clients.records.captured.definitions import is_definitions_topic
 from raftlog.pipelines.jobs.runtime.job_file import NAME
 from raftlog.pipelines.jobs.runtime.work import Destination

@@ -10,9 +10,9 @@ from __future__ import annotations
 import sys
 import time
 
+from raftlog.pipelines.job_state.positions import Loss, Position, Reason
 from raftlog.pipelines.jobs.runtime import retries
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of, stop_at, summary_of
-from raftlog.pipelines.pipeline.positions import Loss, Position, Reason
 from raftlog.pipelines.tables.changes.parsing import warn_of_deleted_start
 from raftlog.pipelines.tables.scan import Offsets
 

@@ -19,15 +19,15 @@ import pyarrow.compute as pc
 
 from raftlog.base.grouping import grouped
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.pipelines.pipeline.bad_records import (
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.pipelines.job_state.bad_records import (
     BadRecords,
     RepairMode,
     count_of,
     offsets_from,
     table_id_of,
 )
-from raftlog.pipelines.pipeline.problems import Cause
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.tables.columns import ERROR, OFFSET, PARTITION
 from raftlog.pipelines.tables.declared import Wanted
 

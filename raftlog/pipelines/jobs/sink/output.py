@@ -24,11 +24,11 @@ import numpy as np
 import pyarrow as pa
 
 from raftlog.base.text.passwords import secret_variables, with_names
+from raftlog.pipelines.job_state.gaps import clear_gap, note_gap
+from raftlog.pipelines.job_state.positions import Loss
+from raftlog.pipelines.job_state.problems import DAMAGED_TABLE
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of, incident_of
 from raftlog.pipelines.jobs.runtime.work import Link, PossibleLoss
-from raftlog.pipelines.pipeline.gaps import clear_gap, note_gap
-from raftlog.pipelines.pipeline.positions import Loss
-from raftlog.pipelines.pipeline.problems import DAMAGED_TABLE
 from raftlog.pipelines.tables.changes.change import Refusal
 from raftlog.pipelines.tables.changes.layout import ChangeLayout
 

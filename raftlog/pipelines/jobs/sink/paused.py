@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from raftlog.base.grouping import grouped
 from raftlog.clients.admin.job_groups import job_kind
 from raftlog.clients.admin.queries.groups import commit_offsets, commits_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
-from raftlog.pipelines.pipeline.links import Link
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.links import Link
 
 
 def renew_groups(session: Session, links: Sequence[Link]) -> None:

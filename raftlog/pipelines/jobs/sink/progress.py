@@ -10,9 +10,9 @@ from typing import Final
 
 from raftlog.base.ids import SINK_MARK
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.pipelines.job_state.problems import Problem
 from raftlog.pipelines.jobs.runtime.work import Link, OnReport, WorkReport
-from raftlog.pipelines.pipeline.problems import Problem
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.scan import Offsets, Topic
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import closing
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.pipelines.jobs.runtime.work import Destination
 
 from .destinations import Tables, matching, table_name

@@ -19,12 +19,12 @@ from dataclasses import replace
 from threading import Semaphore
 from typing import Final
 
-from raftlog.clients.client.errors import ClientError, Transient, Unreachable
+from raftlog.clients.connection.errors import ClientError, Transient, Unreachable
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.fields.watch import FieldWatch, places_of
 from raftlog.pipelines.jobs.runtime.failures import failure_of
 from raftlog.pipelines.jobs.runtime.retries import Retries
 from raftlog.pipelines.jobs.runtime.work import OnReport, PossiblyStale, Stopped
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.formats.places import Places
 from raftlog.pipelines.tables.scan import count_of

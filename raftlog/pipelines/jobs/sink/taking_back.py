@@ -13,7 +13,7 @@ from typing import Final
 import pyarrow as pa
 
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.jobs.runtime.retries import is_transient
 from raftlog.pipelines.tables.columns import ERROR, HEADERS, RAW_VALUE, TOMBSTONE
 from raftlog.pipelines.tables.scan import Offsets

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.pipelines.tables.versions import VersionsGuard
 
 from .options import Options

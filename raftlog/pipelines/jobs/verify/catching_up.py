@@ -8,13 +8,13 @@ from typing import Final, Protocol
 
 from raftlog.base.text.display import duration_text
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.problems import KEEPS_LAST_ROWS
+from raftlog.pipelines.job_state.reports import WORKING_STATES, JobStatus
+from raftlog.pipelines.job_state.status import read_status
 from raftlog.pipelines.jobs.capture.pgoutput import Lsn
 from raftlog.pipelines.jobs.runtime.removal import is_running
-from raftlog.pipelines.pipeline.problems import KEEPS_LAST_ROWS
-from raftlog.pipelines.pipeline.reports import WORKING_STATES, JobStatus
-from raftlog.pipelines.pipeline.status import read_status
 from raftlog.pipelines.tables.client import TableClient
 
 from .results import TableResult

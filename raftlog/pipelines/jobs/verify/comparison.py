@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raftlog.clients.client.errors import ClientError, Unreachable
+from raftlog.clients.connection.errors import ClientError, Unreachable
 from raftlog.clients.records.captured.values import ValueType
 from raftlog.pipelines.jobs.capture.state import Shape
 from raftlog.pipelines.jobs.sink.destinations import Tables

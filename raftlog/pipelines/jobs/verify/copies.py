@@ -12,7 +12,7 @@ from typing import Final
 import pyarrow as pa
 from pyarrow import types
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.jobs.capture.connections import database_errors
 from raftlog.pipelines.jobs.sink.postgres.store import PostgresStore
 from raftlog.pipelines.jobs.sink.stores.store import Store

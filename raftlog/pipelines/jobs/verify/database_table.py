@@ -19,7 +19,7 @@ from typing import IO, Any, Final, NamedTuple
 import psycopg
 from psycopg import sql
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.jobs.capture.connections import Connection, database_errors, local_settings
 
 type Key = Sequence[str | None]

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from raftlog.base.ids import CAPTURE_TOPIC_PREFIX
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotAuthorized
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotAuthorized
 from raftlog.clients.records.captured.definition_reader import DefinitionReader
 from raftlog.clients.records.captured.values import ValueType
 from raftlog.pipelines.jobs.capture.addresses import url_of_stored

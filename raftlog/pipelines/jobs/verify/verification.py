@@ -14,15 +14,15 @@ from typing import Final
 from raftlog.base.codes import Code
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, NotFound
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotFound
+from raftlog.pipelines.job_state.status import UNKNOWN, read_status
 from raftlog.pipelines.jobs.capture.addresses import url_of_stored
 from raftlog.pipelines.jobs.capture.connections import address_of
 from raftlog.pipelines.jobs.runtime.redaction import real_destination
 from raftlog.pipelines.jobs.runtime.removal import has_job
 from raftlog.pipelines.jobs.runtime.work import Destination
 from raftlog.pipelines.jobs.sink.destinations import Tables, matching
-from raftlog.pipelines.pipeline.status import UNKNOWN, read_status
 from raftlog.pipelines.tables.client import TableClient
 
 from .catching_up import catch_up

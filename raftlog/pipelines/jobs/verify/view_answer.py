@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 import psycopg
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.captured.values import ValueType
 from raftlog.pipelines.jobs.capture.catalog import Types
 from raftlog.pipelines.jobs.capture.connections import (

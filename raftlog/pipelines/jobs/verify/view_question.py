@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.pipelines.jobs.capture.connections import database_errors
 from raftlog.pipelines.jobs.capture.time_zone import read_time_zone
 from raftlog.pipelines.jobs.query.named_topics import parsed

@@ -18,14 +18,14 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.groups import commits_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.pipelines.job_state.status import read_status
 from raftlog.pipelines.jobs.query.named_topics import parsed, position_of
 from raftlog.pipelines.jobs.query.options import group_of
 from raftlog.pipelines.jobs.query.syntax import clock_among
 from raftlog.pipelines.jobs.query.view import CLOCK_S
 from raftlog.pipelines.jobs.runtime.removal import has_job, is_running
-from raftlog.pipelines.pipeline.status import read_status
 from raftlog.pipelines.tables.client import TableClient
 
 from .catching_up import catch_up, why_not_working

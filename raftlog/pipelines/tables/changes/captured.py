@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
-from raftlog.clients.client.errors import ClientError, Unreachable
+from raftlog.clients.connection.errors import ClientError, Unreachable
 from raftlog.clients.records.captured.definitions import Definition
-from raftlog.pipelines.pipeline.open_gaps import as_gap
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.status import has_job_topic, read_status
+from raftlog.pipelines.job_state.open_gaps import as_gap
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.status import has_job_topic, read_status
 
 from ..client import TableClient
 from ..scan import Topic

@@ -10,7 +10,7 @@ import msgspec
 import pyarrow as pa
 
 from raftlog.base.text.exact_json import dumps
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.declared_types import Place
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.formats.problems import Mismatch
 from raftlog.clients.records.formats.values import NOT_FINITE_NAMES
 

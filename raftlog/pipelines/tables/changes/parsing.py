@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 from msgspec import Raw
 
 from raftlog.base.text import exact_json
-from raftlog.clients.client.errors import ClientError, SubjectForbidden
+from raftlog.clients.connection.errors import ClientError, SubjectForbidden
 from raftlog.clients.records.captured.placeholders import LITERALS_HEADER, apparent_placeholders
 from raftlog.clients.records.captured.values import COLUMNS_HEADER, PLACEHOLDER
 from raftlog.clients.records.formats.problems import Mismatch

@@ -25,7 +25,7 @@ from raftlog.base.text.display import counted
 from raftlog.base.text.spelling import as_keyword
 from raftlog.base.text.table_layout import Options, TableProblem
 from raftlog.base.text.tables import Table
-from raftlog.clients.client.errors import InvalidArgument, file_error
+from raftlog.clients.connection.errors import InvalidArgument, file_error
 from raftlog.clients.records.formats.problems import quoted
 from raftlog.clients.records.formats.values import NULL_WORDS, is_null_word
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place

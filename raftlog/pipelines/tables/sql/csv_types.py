@@ -13,7 +13,7 @@ import duckdb
 
 from raftlog.base.text.decimal_marks import COMMA, PATTERNS, SEMICOLON, DecimalMarks
 from raftlog.base.text.spelling import as_option
-from raftlog.clients.client.errors import ClientError, file_errors
+from raftlog.clients.connection.errors import ClientError, file_errors
 from raftlog.clients.records.formats.problems import quoted
 from raftlog.clients.records.schemas.declared_types import parse_type
 from raftlog.clients.records.schemas.typed_cells import fits

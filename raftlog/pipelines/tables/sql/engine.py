@@ -26,11 +26,11 @@ import pyarrow.compute as pc
 import pyarrow.dataset as ds
 
 from raftlog.base.extras import require_version
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.progress import OnProgress
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.progress import OnProgress
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.declared_types import text_of_place
-from raftlog.pipelines.pipeline.results import has_versions
+from raftlog.pipelines.job_state.results import has_versions
 
 from .. import SAMPLE_DEFAULT
 from ..changes.captured import checked_definition

@@ -15,7 +15,7 @@ from raftlog.base.text.compression import START_BYTES, lines_in
 from raftlog.base.text.decoding import NotText
 from raftlog.base.text.display import counted
 from raftlog.base.text.file_kinds import kind_of
-from raftlog.clients.client.errors import InvalidArgument, file_error
+from raftlog.clients.connection.errors import InvalidArgument, file_error
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.clients.records.text.input import opened
 from raftlog.clients.records.text.input_formats import JSON_NAME

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.declared_types import ITEM, Place, text_of_place
 
 from ..columns import KEY, OF_RECORD, OFFSET, PARTITION

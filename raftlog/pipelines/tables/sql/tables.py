@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 import duckdb
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.schemas.declared_types import Place
 
 from ..confinement import check_node

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import duckdb
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from ..columns import HEADERS
 

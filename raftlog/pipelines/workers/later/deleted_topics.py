@@ -9,10 +9,10 @@ from typing import Final
 from raftlog.base.ids import MIRROR_CONFIGS
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.configs import TOPIC, Resource, config_values
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError, NotAuthorized
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.dead_letters.names import due_topic
 from raftlog.clients.records.identity import identity_of, moves_in
 from raftlog.clients.records.waiting_jobs import TopicIds

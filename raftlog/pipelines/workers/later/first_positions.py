@@ -11,8 +11,8 @@ from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.queries.shares import share_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import Refused, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import Refused, Unreachable
 from raftlog.clients.records.share_groups.share_membership import new_member_id
 from raftlog.clients.records.waiting_jobs import WAITS_MS
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import NO_LEADER_EPOCH, TopicPartition
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotFound
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotFound
+from raftlog.clients.connection.wire import check
 from raftlog.clients.records.batch_fetcher.single_fetch import PARTITION_BYTES_MAX
 from raftlog.clients.records.share_groups.acquired import Acknowledgement, Acquired
 from raftlog.clients.records.share_groups.share_membership import SharePlace

@@ -16,8 +16,8 @@ from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import monotonic_s, wall_ms
 from raftlog.clients.admin.queries.offsets import EARLIEST, delete_records, known_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
 from raftlog.clients.records.batch_fetcher.single_fetch import fetch
 from raftlog.clients.records.share_groups.acquired import ACCEPTED, Acquired
 from raftlog.clients.records.share_groups.share_membership import new_member_id

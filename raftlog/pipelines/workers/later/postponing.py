@@ -15,10 +15,10 @@ from typing import Final
 from raftlog.base.codes import Code
 from raftlog.base.grouping import grouped
 from raftlog.clients.admin.retry_topics import retry_prefix
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import ClientError, NotAuthorized, NotFound, Refused
-from raftlog.clients.client.rights_advice import how_to_allow
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, NotFound, Refused
+from raftlog.clients.connection.rights_advice import how_to_allow
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.leaders import PASSING_CODES
 from raftlog.clients.records.share_groups.share_sessions import SESSION_CODES
 from raftlog.clients.records.waiting_jobs import WaitingJob

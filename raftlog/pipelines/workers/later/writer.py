@@ -15,8 +15,8 @@ from raftlog.clients.admin.queries.configs import Resource, config_values
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.rights import lacking_rights
 from raftlog.clients.admin.queries.topics import create_if_missing
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotAuthorized, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotAuthorized, Unreachable
 from raftlog.clients.records.dead_letters.retrying import BATCH_BYTES_MAX, TOPIC_CONFIGS
 from raftlog.clients.records.identity import identity_of
 from raftlog.clients.records.text.record_types import Consumed

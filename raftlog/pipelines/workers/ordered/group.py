@@ -17,12 +17,12 @@ from raftlog.clients.admin.queries.configs import TOPIC, Resource, config_values
 from raftlog.clients.admin.queries.groups import commits_of
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.shares import ShareOffset
-from raftlog.clients.client.brokers import is_retriable
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Refused, Unreachable
+from raftlog.clients.connection.brokers import is_retriable
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.clients.records.batch_fetcher.leaders import PASSING_CODES
 from raftlog.clients.records.dead_letters.names import default_dead_letter_topic
 from raftlog.clients.records.text.record_types import Consumed
-from raftlog.pipelines.pipeline.skips import Skip, requested_skips
+from raftlog.pipelines.job_state.skips import Skip, requested_skips
 
 from .. import logger
 from ..delays import skips_waiting

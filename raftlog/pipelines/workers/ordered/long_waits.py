@@ -13,9 +13,9 @@ from raftlog.base.system.clocks import monotonic_s, wall_ms
 from raftlog.base.text.display import iso_time
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.queries.configs import TOPIC, visible_configs
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.records.text.record_types import Consumed
-from raftlog.pipelines.pipeline.retention_risks import BRIEF_MS
+from raftlog.pipelines.job_state.retention_risks import BRIEF_MS
 
 from ..handlers import Reject
 

@@ -15,9 +15,9 @@ from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import ENDLESS_REBALANCE_MS
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.queries.groups import Commit
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import Unreachable
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import Unreachable
+from raftlog.clients.connection.wire import check
 from raftlog.clients.records.share_groups.share_membership import JOINING, LEAVING, SharePlace
 
 LEASE_S: Final = 10.0  # Well below the session timeout, which is 45 s by default.

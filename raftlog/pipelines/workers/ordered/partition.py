@@ -21,7 +21,7 @@ from raftlog.base.protocol.letter_headers import NO_FAILURE
 from raftlog.base.system.clocks import monotonic_s, wall_ms
 from raftlog.clients.admin.holdups import WORKER_DIED, Holdup
 from raftlog.clients.admin.queries.groups import Commit
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher.fetcher import Lost, SuspectedTruncation
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.due_times import due_ms_in

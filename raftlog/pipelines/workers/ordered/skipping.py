@@ -9,8 +9,8 @@ from operator import itemgetter
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.offsets import bounds_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from ..handlers import Reject
 from ..skipped_waits import Moment, SkippedWaits

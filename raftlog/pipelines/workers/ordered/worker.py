@@ -19,9 +19,9 @@ from raftlog.clients.admin.group_lag import waiting_records
 from raftlog.clients.admin.holdups import Presence
 from raftlog.clients.admin.queries.groups import Commit, stable_commits_of
 from raftlog.clients.admin.queries.offsets import EARLIEST, LATEST, EpochEnd, known_offsets
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.deadlines import until
-from raftlog.clients.client.errors import ClientError, Refused
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.deadlines import until
+from raftlog.clients.connection.errors import ClientError, Refused
 from raftlog.clients.records.batch_fetcher.fetcher import (
     End,
     Fetched,
@@ -35,10 +35,10 @@ from raftlog.clients.records.batch_fetcher.fetcher import (
 from raftlog.clients.records.batch_fetcher.leaders import PASSING_CODES
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.clients.records.delivery_problems import may_have_gaps
-from raftlog.pipelines.pipeline.positions import Loss, Position, check
-from raftlog.pipelines.pipeline.retention_risks import ordered_risks
-from raftlog.pipelines.pipeline.skips import Skip, requested_skips
-from raftlog.pipelines.pipeline.sources import sources_of
+from raftlog.pipelines.job_state.positions import Loss, Position, check
+from raftlog.pipelines.job_state.retention_risks import ordered_risks
+from raftlog.pipelines.job_state.skips import Skip, requested_skips
+from raftlog.pipelines.job_state.sources import sources_of
 
 from .. import logger
 from ..decoding import InvalidValue

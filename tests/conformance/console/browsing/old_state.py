@@ -7,7 +7,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 
 from browsing.pages import opened_page, serving
 from raftlog import Admin
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console.server import make_app
 from raftlog.ops.local.up.lazy_console import KEY_PARAMETER
 from raftlog.testing import Cluster

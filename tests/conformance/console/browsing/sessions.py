@@ -9,7 +9,7 @@ from command_line import unique
 from playwright.sync_api import Browser, expect
 
 from raftlog import Admin
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.ops.console import accounts
 from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster

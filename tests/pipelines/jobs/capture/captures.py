@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
 
 from raftlog import Admin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.captured.definition_reader import DefinitionReader
 from raftlog.clients.records.captured.definitions import Definition
 from raftlog.pipelines.jobs.capture.capture import Capture

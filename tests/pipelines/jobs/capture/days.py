@@ -25,7 +25,7 @@ def pass_days(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Callable[[fl
     for name, module in list(sys.modules.items()):
         if (
             name.startswith(
-                ("raftlog.pipelines.jobs.", "raftlog.pipelines.pipeline.", "pyiceberg.")
+                ("raftlog.pipelines.jobs.", "raftlog.pipelines.job_state.", "pyiceberg.")
             )
             and vars(module).get("time") is time
         ):

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.pipelines.jobs.capture.addresses import address_to_store, url_of_stored
 from raftlog.pipelines.jobs.capture.connections import address_of, parse_url, servers_of
 

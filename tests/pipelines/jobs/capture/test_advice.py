@@ -15,12 +15,12 @@ from raftlog.base.text.pasting import is_to_paste
 from raftlog.ops.doctor.checks.jobs import job_findings
 from raftlog.ops.doctor.facts import Facts
 from raftlog.ops.doctor.findings import Finding
+from raftlog.pipelines.job_state.links import Destination
+from raftlog.pipelines.job_state.reports import JobStatus
 from raftlog.pipelines.jobs.capture.connections import open_connection
 from raftlog.pipelines.jobs.runtime.failures import failure_of
 from raftlog.pipelines.jobs.sink.destinations import published
 from raftlog.pipelines.jobs.sink.refilling import set_aside
-from raftlog.pipelines.pipeline.links import Destination
-from raftlog.pipelines.pipeline.reports import JobStatus
 from tests.in_process import outcome_of, run_here
 from tests.pipelines.jobs.sink.postgres.targets import Target
 from tests.waiting import eventually

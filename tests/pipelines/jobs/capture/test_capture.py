@@ -11,7 +11,7 @@ from confluent_kafka.schema_registry import SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.librdkafka_producer.partitioners import java_partition
 from raftlog.clients.registry.embedded import start_registry
 from raftlog.pipelines.jobs.capture import writer

@@ -12,7 +12,7 @@ from clusters.postgres_server import HOST, PostgresServer
 from raftlog_cli.commands.docs import read_page
 
 from raftlog.clients.children.processes import kill_processes, raftlog_command, start_process
-from raftlog.clients.client.default_cluster import BOOTSTRAP_VARIABLE
+from raftlog.clients.connection.default_cluster import BOOTSTRAP_VARIABLE
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.manual_pages import blocks, steps

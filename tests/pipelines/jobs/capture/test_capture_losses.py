@@ -16,15 +16,15 @@ from typing import Any
 import pytest
 from clusters.postgres_server import HOST, VERSIONS, PostgresServer, installations
 
-from raftlog.clients.client.errors import Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.batch_fetcher.ranges import offsets_of
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.jobs.capture import events
 from raftlog.pipelines.jobs.capture.checks import measure_slot
 from raftlog.pipelines.jobs.capture.options import CaptureOptions
 from raftlog.pipelines.jobs.capture.stream import Stream
 from raftlog.pipelines.jobs.capture.writer import Writer
-from raftlog.pipelines.pipeline.problems import Cause
 from raftlog.testing import Cluster
 from tests.pipelines.jobs.deciding import Attempts
 from tests.waiting import PATIENT, eventually

@@ -16,15 +16,15 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import iso_time
 from raftlog.clients.admin.queries.groups import commit_offsets
 from raftlog.clients.admin.queries.shares import alter_share_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.captured.erasure import DAY_MS, PERIOD, event_configs
 from raftlog.ops.doctor.findings import Finding
+from raftlog.pipelines.job_state.kinds import KINDS
 from raftlog.pipelines.jobs.capture.erasure import has_erased
 from raftlog.pipelines.jobs.capture.state import decode_state
 from raftlog.pipelines.jobs.capture.topics import read_state
 from raftlog.pipelines.jobs.runtime.job_file import read_jobs
-from raftlog.pipelines.pipeline.kinds import KINDS
 from raftlog.testing import Cluster
 from tests.pipelines.tables.lakes import Lake
 from tests.released.test_capture_additions import values_in

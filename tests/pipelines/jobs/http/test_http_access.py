@@ -8,7 +8,7 @@ import hmac
 import pytest
 
 from raftlog.base.slices import at_once
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.text.record_types import Record
 from raftlog.pipelines.jobs.http.access import Access, challenge_for
 from raftlog.pipelines.jobs.http.body_records import Splitter

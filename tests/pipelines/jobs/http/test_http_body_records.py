@@ -16,7 +16,7 @@ import pytest
 
 from raftlog.base.slices import at_once
 from raftlog.base.text import exact_json
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.captured.definitions import SNAPSHOT_HEADER
 from raftlog.clients.records.dead_letters.originals import ORIGIN_HEADERS
 from raftlog.clients.records.due_times import NOT_BEFORE

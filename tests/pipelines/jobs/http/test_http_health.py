@@ -11,6 +11,10 @@ import pytest
 
 from raftlog.clients.registry.web import server_config
 from raftlog.ops.doctor.metrics import JobMetrics
+from raftlog.pipelines.job_state.instances import combined
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobState, JobStatus, Run
+from raftlog.pipelines.job_state.traffic import Traffic
 from raftlog.pipelines.jobs.http.access import Access
 from raftlog.pipelines.jobs.http.application import Application
 from raftlog.pipelines.jobs.http.body_records import Splitter
@@ -20,10 +24,6 @@ from raftlog.pipelines.jobs.http.request import Request
 from raftlog.pipelines.jobs.http.rules import Rules
 from raftlog.pipelines.jobs.http.signatures import Verifier
 from raftlog.pipelines.jobs.http.tally import OTHER_TOPIC, Tally
-from raftlog.pipelines.pipeline.instances import combined
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobState, JobStatus, Run
-from raftlog.pipelines.pipeline.traffic import Traffic
 
 WRONG = Refusal(401, "token", "the request has no token")
 

@@ -24,8 +24,8 @@ from raftlog_cli.common_options import Given
 from raftlog import Admin, Record
 from raftlog.base.config.variables import HTTP_SECRET, settings_in
 from raftlog.base.system.loops import new_fast_loop, new_loop
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.librdkafka_producer.partitioners import (
     java_partition,
     librdkafka_partition,
@@ -36,15 +36,15 @@ from raftlog.ops.console.map.boxes import boxes_of
 from raftlog.ops.console.map.survey import survey
 from raftlog.ops.local.ports import free_ports
 from raftlog.ops.local.security.authority import Authority
+from raftlog.pipelines.job_state import control
+from raftlog.pipelines.job_state.problems import Cause
+from raftlog.pipelines.job_state.status import is_running, read_status
 from raftlog.pipelines.jobs.http import connections, in_flight, sending
 from raftlog.pipelines.jobs.http.input import HttpInput
 from raftlog.pipelines.jobs.http.options import BODY_BYTES_MAX, HttpOptions
 from raftlog.pipelines.jobs.runtime import runner
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.work import WorkReport
-from raftlog.pipelines.pipeline import control
-from raftlog.pipelines.pipeline.problems import Cause
-from raftlog.pipelines.pipeline.status import is_running, read_status
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.pipelines.jobs.test_credentials import SECURE, write

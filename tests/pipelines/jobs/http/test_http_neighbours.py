@@ -9,13 +9,13 @@ import pytest
 
 from raftlog import Admin, Record
 from raftlog.base.protocol.acls import Operation
-from raftlog.clients.client.brokers import Brokers
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.registry import records
 from raftlog.ops.console.map.boxes import boxes_of
 from raftlog.ops.console.map.survey import survey
+from raftlog.pipelines.job_state.status import read_status
 from raftlog.pipelines.jobs.http.input import HttpInput
 from raftlog.pipelines.jobs.runtime.work import WorkReport
-from raftlog.pipelines.pipeline.status import read_status
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.pipelines.jobs.http.test_http_input import Client, running, serving

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 import raftlog
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.mirror.mirror import Mirror
 from raftlog.pipelines.jobs.mirror.options import MirrorOptions
 from raftlog.pipelines.jobs.runtime.work import WorkReport

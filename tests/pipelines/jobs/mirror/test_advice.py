@@ -6,8 +6,8 @@ import pytest
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.groups import commit_offsets, commits_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.mirror import targets
 from raftlog.pipelines.jobs.mirror.checks import check_mirror
 from raftlog.pipelines.jobs.mirror.options import MirrorOptions

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.jobs.mirror import old_copies, promotion
 from raftlog.pipelines.jobs.mirror.copier import Copier
 from tests.in_process import outcome_of, run_here

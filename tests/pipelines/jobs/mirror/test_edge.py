@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher import broker_threads, request_size
 from raftlog.ops.chaos.links import CLIENTS, CLIENTS_NODE, Slowness
 from raftlog.ops.chaos.namespaces import Namespaces, address_of

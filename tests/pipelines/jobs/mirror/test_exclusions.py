@@ -6,10 +6,10 @@ import pytest
 
 from raftlog import Admin
 from raftlog.base.text.resemblance import resembled
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.session import Session
+from raftlog.pipelines.job_state.owners import Pipeline
 from raftlog.pipelines.jobs.mirror.checks import check_mirror
 from raftlog.pipelines.jobs.mirror.options import MirrorOptions
-from raftlog.pipelines.pipeline.owners import Pipeline
 from tests.pipelines.jobs.mirror.mirror_helpers import Pair, read, send
 from tests.waiting import WAIT_S
 

@@ -9,7 +9,7 @@ import pytest
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import parse_header
 from raftlog.clients.admin.queries.fetch import FetchedPartition
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.jobs.mirror import last_records as module
 from raftlog.pipelines.jobs.mirror.batches import pieces_of
 from raftlog.pipelines.jobs.mirror.last_records import last_records

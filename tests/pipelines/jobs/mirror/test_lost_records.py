@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import WireClient
 from raftlog.pipelines.jobs.mirror import mirror as mirror_module
 from raftlog.pipelines.jobs.mirror import positions, promotion
 from raftlog.pipelines.jobs.mirror.copier import Copier

@@ -17,7 +17,7 @@ from raftlog.base.protocol.batches import (
     iterate_headers,
     parse_header,
 )
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 from raftlog.node.core.log.mirrored import place_mirrored
 from raftlog.pipelines.jobs.mirror.batches import GAP_OFFSETS_MAX, pieces_of

@@ -17,10 +17,11 @@ from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.groups import commit_offsets, commits_of
 from raftlog.clients.admin.queries.offsets import delete_records
 from raftlog.clients.admin.queries.shares import set_share_offsets, share_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.schemas.registry_access import open_registry
 from raftlog.clients.registry.embedded import EmbeddedRegistry
+from raftlog.pipelines.job_state.owners import Pipeline
 from raftlog.pipelines.jobs.mirror.acls import AclCopier
 from raftlog.pipelines.jobs.mirror.checks import check_mirror
 from raftlog.pipelines.jobs.mirror.mirror import Mirror
@@ -28,7 +29,6 @@ from raftlog.pipelines.jobs.mirror.old_copies import _require_protection
 from raftlog.pipelines.jobs.mirror.options import MirrorOptions
 from raftlog.pipelines.jobs.mirror.promotion import promote
 from raftlog.pipelines.jobs.runtime.work import Decisions, PossibleLoss
-from raftlog.pipelines.pipeline.owners import Pipeline
 from raftlog.testing import Cluster
 from tests.pipelines.jobs.mirror.mirror_helpers import Pair
 from tests.waiting import PATIENT, WAIT_S

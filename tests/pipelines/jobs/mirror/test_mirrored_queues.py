@@ -12,8 +12,8 @@ from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.holdups import Holdup, Presence
 from raftlog.clients.admin.queries.groups import commit_offsets, commits_of
 from raftlog.clients.admin.queries.shares import set_share_offsets, share_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.dead_letters.letters import OpenLetters, open_letters
 from raftlog.node.core.coordinators.share.batches import StateBatch
 from raftlog.node.server.apis import share_groups

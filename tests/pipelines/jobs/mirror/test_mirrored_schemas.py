@@ -15,8 +15,8 @@ from confluent_kafka.schema_registry import SchemaRegistryClient, record_subject
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.schemas.registry import Missing, SchemaRegistry
 from raftlog.clients.registry.embedded import EmbeddedRegistry
 from raftlog.pipelines.jobs.mirror.checks import check_mirror

@@ -8,8 +8,8 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog.clients.admin.queries.groups import may_list_all_groups
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.mirror import reporting
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss
 from raftlog.testing import Cluster

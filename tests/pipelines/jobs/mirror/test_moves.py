@@ -11,7 +11,7 @@ import pytest
 
 import raftlog
 from raftlog import Admin, Record
-from raftlog.clients.client.errors import Unreachable
+from raftlog.clients.connection.errors import Unreachable
 from raftlog.pipelines.jobs.mirror import promotion, target_configs
 from raftlog.testing import Cluster
 from tests.in_process import run_here

@@ -11,8 +11,8 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog import Admin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.mirror import targets, transactions
 from raftlog.pipelines.jobs.mirror.mirror import Mirror
 from raftlog.pipelines.jobs.mirror.options import MirrorOptions

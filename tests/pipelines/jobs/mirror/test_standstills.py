@@ -7,10 +7,10 @@ from unittest import mock
 import pytest
 
 from raftlog.base.ids import TopicPartition
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.jobs.mirror.source import Bounds
 from raftlog.pipelines.jobs.mirror.standstills import Standstills
 from raftlog.pipelines.jobs.mirror.topics import MirroredPartition
-from raftlog.pipelines.pipeline.problems import Cause
 
 
 @pytest.mark.parametrize(

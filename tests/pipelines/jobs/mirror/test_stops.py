@@ -6,7 +6,7 @@ import pytest
 
 from raftlog import Admin
 from raftlog.base.ids import MIRROR_CAUGHT_UP_CONFIG, MIRROR_STOP_CONFIG
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.jobs.mirror import copier, same_offsets
 from raftlog.pipelines.jobs.mirror import mirror as mirror_module
 from raftlog.pipelines.jobs.mirror.losses import Reason, Stop

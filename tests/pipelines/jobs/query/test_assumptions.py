@@ -12,7 +12,7 @@ import pytest
 
 from raftlog import Record
 from raftlog.clients.admin.queries.groups import commits_of
-from raftlog.clients.client.errors import InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import InvalidArgument, Unreachable
 from raftlog.pipelines.jobs.query.options import Options
 from raftlog.pipelines.jobs.query.query import Earlier, Query
 from raftlog.pipelines.jobs.query.target import Target

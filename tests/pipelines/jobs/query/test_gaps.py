@@ -15,12 +15,12 @@ import pytest
 from raftlog import Record
 from raftlog.clients.records.captured.definitions import Definition, Snapshot
 from raftlog.ops.doctor.checks.gap_fixes import gap_fixes, gap_sentences
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus
 from raftlog.pipelines.jobs.query import steps
 from raftlog.pipelines.jobs.query.options import Options
 from raftlog.pipelines.jobs.query.query import Query
 from raftlog.pipelines.jobs.runtime.work import WorkReport
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus
 from raftlog.pipelines.tables.sql.captured.queries import OtherAnswer
 from tests.in_process import run_here
 from tests.pipelines.jobs.query import judge

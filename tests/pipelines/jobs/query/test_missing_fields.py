@@ -7,8 +7,8 @@ import json
 import pytest
 
 from raftlog import Record
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.runtime.work import WorkReport
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 from tests.in_process import run_here
 from tests.pipelines.jobs.query.runs import Pipeline, at
 

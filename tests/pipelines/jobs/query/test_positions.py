@@ -14,6 +14,7 @@ from confluent_kafka import TopicPartition
 
 from raftlog.clients.admin.queries.groups import stable_commits_of
 from raftlog.clients.records.text import record_types
+from raftlog.pipelines.job_state.gaps import gaps_topic, read_gaps
 from raftlog.pipelines.jobs.query import steps
 from raftlog.pipelines.jobs.query.options import Options
 from raftlog.pipelines.jobs.query.position import position_in
@@ -21,7 +22,6 @@ from raftlog.pipelines.jobs.query.query import Query
 from raftlog.pipelines.jobs.query.rows_ahead import RowsAhead
 from raftlog.pipelines.jobs.query.target import Target
 from raftlog.pipelines.jobs.runtime.work import Link, Stopped
-from raftlog.pipelines.pipeline.gaps import gaps_topic, read_gaps
 from raftlog.pipelines.tables.client import TableClient
 from tests.pipelines.jobs.query.judge import consumer_of
 from tests.pipelines.jobs.query.runs import BY_MINUTE, COUNT, Pipeline, at

@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Producer
 
 from raftlog import Record
-from raftlog.clients.client.errors import Unreachable
+from raftlog.clients.connection.errors import Unreachable
 from raftlog.pipelines.jobs.query import step_header, steps, window_index, window_rows, windows
 from raftlog.pipelines.jobs.query.target import Target
 from tests.pipelines.jobs.query import judge

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from tests.in_process import run_here
 from tests.pipelines.jobs.query.runs import Pipeline, at
 from tests.pipelines.jobs.query.test_views import row, table_of

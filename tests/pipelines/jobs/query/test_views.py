@@ -14,7 +14,7 @@ import pyarrow as pa
 import pytest
 
 from raftlog import Record
-from raftlog.clients.client.errors import Unreachable
+from raftlog.clients.connection.errors import Unreachable
 from raftlog.clients.records.captured.values import PLACEHOLDER
 from raftlog.clients.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
 from raftlog.pipelines.jobs.query import steps, target, view_rows

@@ -11,7 +11,7 @@ import pytest
 
 import raftlog
 from raftlog import Record
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.pipelines.jobs.query import window_rows, windows
 from raftlog.pipelines.jobs.query.checks import problems_of
 from raftlog.pipelines.jobs.query.options import Options

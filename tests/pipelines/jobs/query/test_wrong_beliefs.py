@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftlog import Record
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.jobs.query import window_index
 from raftlog.pipelines.jobs.query.grid import Grid

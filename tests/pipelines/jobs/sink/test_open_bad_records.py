@@ -11,12 +11,12 @@ from unittest.mock import Mock
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.pipelines.job_state.bad_records import BadRecords
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.jobs.runtime.runner import Reporter
 from raftlog.pipelines.jobs.runtime.work import Stopped
 from raftlog.pipelines.jobs.sink.bad_records import errors_table
 from raftlog.pipelines.jobs.sink.sink import Sink
-from raftlog.pipelines.pipeline.bad_records import BadRecords
-from raftlog.pipelines.pipeline.problems import Cause
 from tests.in_process import run_here
 from tests.pipelines.tables.lakes import Lake
 

@@ -24,10 +24,10 @@ from pyiceberg.expressions import EqualTo
 
 from raftlog import Admin, ClientError, Record, read, write
 from raftlog.base.codes import Code
-from raftlog.clients.client.errors import NotAuthorized
+from raftlog.clients.connection.errors import NotAuthorized
+from raftlog.pipelines.job_state.gaps import read_gaps
 from raftlog.pipelines.jobs.sink.stores import store as stores
 from raftlog.pipelines.jobs.sink.stores.iceberg_history import KEPT_PROPERTY
-from raftlog.pipelines.pipeline.gaps import read_gaps
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.table import TopicTable
 from raftlog.testing import Cluster

@@ -19,11 +19,11 @@ from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.typedef import Record as Partition
 
 from raftlog import Admin, ClientError, Record
+from raftlog.pipelines.job_state.problems import UNSUPPORTED_TABLE, Cause
 from raftlog.pipelines.jobs.runtime.failures import failure_of
 from raftlog.pipelines.jobs.sink.stores import store as stores
 from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore
 from raftlog.pipelines.jobs.sink.stores.layout import Layout
-from raftlog.pipelines.pipeline.problems import UNSUPPORTED_TABLE, Cause
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.pipelines.jobs.sink.sink_runs import before_commit, follow, numbered

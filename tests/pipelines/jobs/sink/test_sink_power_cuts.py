@@ -23,12 +23,12 @@ from pyiceberg.table import StaticTable
 from raftlog import Admin, ClientError, Record
 from raftlog.base.system import files
 from raftlog.base.text.pasting import is_to_paste
+from raftlog.pipelines.job_state.links import Destination
 from raftlog.pipelines.jobs.sink.refilling import set_aside
 from raftlog.pipelines.jobs.sink.stores import delta, iceberg
 from raftlog.pipelines.jobs.sink.stores import store as stores
 from raftlog.pipelines.jobs.sink.stores.flushing import flush_files
 from raftlog.pipelines.jobs.sink.stores.iceberg_recovery import Damage, find_damage, set_back
-from raftlog.pipelines.pipeline.links import Destination
 from tests.pipelines.jobs.sink.sink_runs import numbered
 from tests.pipelines.tables.lakes import Lake
 

@@ -12,8 +12,8 @@ import pytest
 
 from raftlog import Admin, ClientError, Record
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.client.errors import Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import Unreachable
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.record_reader.reader import Events, Reader, Selection
 from raftlog.node.core.metadata.entities import Partition
 from raftlog.pipelines.jobs.sink import sink as sinks

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
+from raftlog.pipelines.job_state.reports import JobState, JobStatus
 from raftlog.pipelines.jobs.verify.catching_up import why_not_working
 from raftlog.pipelines.jobs.verify.cells import normalized
 from raftlog.pipelines.jobs.verify.results import Rows
 from raftlog.pipelines.jobs.verify.suspects import Row, Suspects
-from raftlog.pipelines.pipeline.reports import JobState, JobStatus
 
 
 @pytest.mark.parametrize(

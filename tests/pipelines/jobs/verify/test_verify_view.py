@@ -9,9 +9,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.jobs.runtime.removal import is_running
 from raftlog.pipelines.jobs.verify.view_answer import answer_to
 from tests.pipelines.jobs.capture.captures import Pipeline

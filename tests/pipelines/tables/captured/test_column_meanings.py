@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftlog import Admin, Record
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import Definition
 from raftlog.pipelines.jobs.query.lookups import Lookups
 from raftlog.pipelines.jobs.query.options import Options

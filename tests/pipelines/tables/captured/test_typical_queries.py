@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.tables.client import TableClient
 from tests.pipelines.jobs.capture.captures import Pipeline
 

@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 import numpy as np
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.jobs.fields.watch import FieldWatch
 from raftlog.pipelines.tables.columns import ERROR, OFFSET, PARTITION
 from raftlog.pipelines.tables.lake_partitions import check_partitions

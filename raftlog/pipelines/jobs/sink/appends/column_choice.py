@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
 from raftlog.pipelines.tables.columns import ERROR, HEADERS

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.schemas.codec import Part, SchemaId
 from raftlog.clients.records.schemas.conversion import PARTS, subject_of
 from raftlog.clients.records.schemas.declared_types import Place, parse_declaration, text_of_place

@@ -24,7 +24,7 @@ import pyarrow.compute as pc
 
 from raftlog.base.config.topic import keeps_every_key
 from raftlog.base.text.display import counted
-from raftlog.clients.client.errors import NotAuthorized
+from raftlog.clients.connection.errors import NotAuthorized
 from raftlog.pipelines.tables.changes.change import DELETE, TRUNCATE, Change, RowId
 from raftlog.pipelines.tables.changes.keyless import KeylessRows
 from raftlog.pipelines.tables.changes.parsing import ChangeParser, are_events

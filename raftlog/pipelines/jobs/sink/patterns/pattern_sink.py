@@ -21,15 +21,15 @@ from typing import Final, NamedTuple
 
 from raftlog.base.codes import Code
 from raftlog.base.text.display import counted, duration_text
-from raftlog.clients.client.errors import ClientError, NotFound, Unreachable
+from raftlog.clients.connection.errors import ClientError, NotFound, Unreachable
+from raftlog.pipelines.job_state.owners import Pipeline
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import STUCK_AFTER_S, JobStatus
+from raftlog.pipelines.job_state.verdict import uncaptured
 from raftlog.pipelines.jobs.runtime.failures import explained, failure_of
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.retries import Retries
 from raftlog.pipelines.jobs.runtime.work import Difference, Link, OnReport, PossibleLoss, WorkReport
-from raftlog.pipelines.pipeline.owners import Pipeline
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import STUCK_AFTER_S, JobStatus
-from raftlog.pipelines.pipeline.verdict import uncaptured
 from raftlog.pipelines.tables.client import TableClient
 
 from ..destinations import Tables, published

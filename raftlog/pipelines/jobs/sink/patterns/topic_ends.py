@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import NO_UUID, TopicId
-from raftlog.clients.client.brokers import Leaders
-from raftlog.clients.client.errors import ClientError, Unreachable
+from raftlog.clients.connection.brokers import Leaders
+from raftlog.clients.connection.errors import ClientError, Unreachable
 from raftlog.clients.records.captured.definitions import Definition
 from raftlog.pipelines.tables.client import TableClient
 

@@ -13,7 +13,7 @@ import psycopg
 from psycopg import sql
 
 from raftlog.base.text.pasting import to_paste
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.formats.values import NULL_WORDS
 from raftlog.pipelines.jobs.capture.connections import is_temporary, reason_of
 from raftlog.pipelines.tables.changes.arrow_rows import arrow_type

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from typing import Final
 
 from raftlog.base.text.pasting import to_paste
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import Definition
 from raftlog.pipelines.jobs.capture.options import slot_of
 from raftlog.pipelines.tables.columns import OFFSET

@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 import psycopg
 
-from raftlog.clients.client.errors import Unreachable
+from raftlog.clients.connection.errors import Unreachable
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.jobs.runtime.failures import explained
-from raftlog.pipelines.pipeline.problems import Cause
 
 from .database import Database
 

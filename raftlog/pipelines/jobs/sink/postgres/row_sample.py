@@ -20,8 +20,8 @@ from typing import Final
 import msgspec
 import psycopg
 
-from raftlog.pipelines.pipeline.open_gaps import as_gap
-from raftlog.pipelines.pipeline.problems import Cause, Problem
+from raftlog.pipelines.job_state.open_gaps import as_gap
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.tables.columns import KEY, PARTITION
 
 from .database import Database

@@ -24,11 +24,11 @@ import pyarrow as pa
 from psycopg.sql import Identifier
 
 from raftlog.base.text.pasting import joined, to_paste
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.pipelines.job_state.problems import Problem
 from raftlog.pipelines.jobs.capture.connections import database_errors
 from raftlog.pipelines.jobs.runtime.failures import explained
 from raftlog.pipelines.jobs.runtime.retries import StillWaiting
-from raftlog.pipelines.pipeline.problems import Problem
 from raftlog.pipelines.tables.changes.layout import Naming
 from raftlog.pipelines.tables.columns import (
     ERROR,

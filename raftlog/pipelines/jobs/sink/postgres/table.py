@@ -18,9 +18,9 @@ from typing import Any, Final, NamedTuple, cast
 
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.capture.connections import reason_of
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 from raftlog.pipelines.tables.changes.change import NO_HORIZON, Change, Refusal, RowId
 from raftlog.pipelines.tables.changes.layout import UNAVAILABLE
 from raftlog.pipelines.tables.columns import KEY, PARTITION

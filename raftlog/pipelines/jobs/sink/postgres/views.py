@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import psycopg
 
 from raftlog.base.text.pasting import to_paste
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.jobs.capture.connections import is_temporary, reason_of
 
 from .locks import ViewLock

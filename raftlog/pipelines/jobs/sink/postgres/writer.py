@@ -20,7 +20,7 @@ import psycopg
 import pyarrow as pa
 from psycopg.sql import Literal
 
-from raftlog.clients.client.errors import ClientError, Transient
+from raftlog.clients.connection.errors import ClientError, Transient
 from raftlog.pipelines.jobs.capture.connections import reason_of
 from raftlog.pipelines.tables.changes.arrow_rows import misfit_reason
 from raftlog.pipelines.tables.changes.change import (

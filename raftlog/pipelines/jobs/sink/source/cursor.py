@@ -17,10 +17,10 @@ from typing import Final
 import pyarrow as pa
 
 from raftlog.base.ids import TopicId, TopicPartition
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Refused, Unreachable
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.clients.records.record_reader.reader import Events
+from raftlog.pipelines.job_state.positions import Loss, Position, Retention, Source, check
 from raftlog.pipelines.jobs.runtime.work import PossiblyStale, Stopped
-from raftlog.pipelines.pipeline.positions import Loss, Position, Retention, Source, check
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.last_records import last_records_of, tails_of
 from raftlog.pipelines.tables.scan import BYTES_MAX, ROWS_MAX, Chunk, Offsets, Scanner, Topic

@@ -7,7 +7,7 @@ one. But the table may be ahead of the mirror.
 from __future__ import annotations
 
 from raftlog.base.ids import TopicPartition
-from raftlog.pipelines.pipeline.positions import Loss, Position, Source, check
+from raftlog.pipelines.job_state.positions import Loss, Position, Source, check
 
 from ..stores.store import Store
 

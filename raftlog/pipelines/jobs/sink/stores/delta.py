@@ -72,9 +72,9 @@ from raftlog.base.extras import require_version
 from raftlog.base.ids import NO_LEADER_EPOCH
 from raftlog.base.text.pasting import to_paste
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.jobs.runtime.failures import explained
-from raftlog.pipelines.pipeline.problems import Cause
 from raftlog.pipelines.tables.columns import OFFSET, PARTITION, TIMESTAMP
 from raftlog.pipelines.tables.lake_partitions import days_of
 

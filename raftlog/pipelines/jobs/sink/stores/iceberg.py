@@ -52,7 +52,7 @@ from raftlog.base.extras import require_version
 from raftlog.base.system import files
 from raftlog.base.text.pasting import to_paste
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.pipelines.tables.columns import OFFSET, PARTITION, TIMESTAMP, TOPIC_PARTITION
 
 from .flushing import FlushedFile, make_directory

@@ -20,7 +20,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import types
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.schemas.codec import Part, Schema
 from raftlog.clients.records.schemas.declared_types import Place as Place
 from raftlog.pipelines.tables.changes.layout import ChangeLayout

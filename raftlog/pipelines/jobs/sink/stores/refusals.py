@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.pipelines.tables.lake_partitions import PartitionField
 
 from .layout import Layout

@@ -31,10 +31,10 @@ import pyarrow as pa
 from raftlog.base.system.files import sync_directory
 from raftlog.base.text.passwords import without_passwords
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.problems import UNSUPPORTED_TABLE, Cause, Problem
 from raftlog.pipelines.jobs.runtime.failures import explained
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss
-from raftlog.pipelines.pipeline.problems import UNSUPPORTED_TABLE, Cause, Problem
 from raftlog.pipelines.tables.changes.change import Refusal
 from raftlog.pipelines.tables.columns import OFFSET, PARTITION, TIMESTAMP
 from raftlog.pipelines.tables.lake_partitions import PartitionField

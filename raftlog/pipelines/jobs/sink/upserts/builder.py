@@ -14,7 +14,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import Definition
 from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId

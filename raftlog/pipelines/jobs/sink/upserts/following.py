@@ -23,9 +23,9 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import Definition, places_text
-from raftlog.pipelines.pipeline.problems import Problem
+from raftlog.pipelines.job_state.problems import Problem
 from raftlog.pipelines.tables.changes.captured import (
     by_field,
     gone_gap,

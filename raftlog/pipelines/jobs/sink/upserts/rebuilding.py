@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pyarrow as pa
 
-from raftlog.clients.client.errors import Transient
+from raftlog.clients.connection.errors import Transient
 from raftlog.pipelines.tables.changes.newer_records import has_newer_records
 from raftlog.pipelines.tables.scan import Offsets
 

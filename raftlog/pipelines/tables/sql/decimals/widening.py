@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import duckdb
 
-from raftlog.clients.client.errors import InvalidArgument
+from raftlog.clients.connection.errors import InvalidArgument
 
 from ...formats.types import DECIMAL_DIGITS_MAX
 from ...query_uses import Node, constant_of, nodes_in

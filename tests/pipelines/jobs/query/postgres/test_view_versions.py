@@ -19,8 +19,8 @@ from confluent_kafka import Producer
 from raftlog_cli.main import run
 
 from raftlog import Admin
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.clients.records.captured.checkpoints import Heartbeat
 from raftlog.pipelines.jobs.capture import (
     attempt,

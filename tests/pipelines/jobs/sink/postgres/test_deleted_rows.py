@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from raftlog.pipelines.job_state.links import Destination
+from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.sink.postgres.store import Database as Connection
 from raftlog.pipelines.jobs.sink.postgres.store import PostgresStore
 from raftlog.pipelines.jobs.sink.refilling import set_aside
-from raftlog.pipelines.pipeline.links import Destination
-from raftlog.pipelines.pipeline.problems import Cause, Problem
 from tests.pipelines.jobs.capture.databases import Database
 from tests.pipelines.tables.envelopes import change
 

@@ -21,6 +21,7 @@ from psycopg.rows import dict_row
 
 import raftlog
 from raftlog import Admin, Record
+from raftlog.pipelines.job_state.gaps import read_gaps
 from raftlog.pipelines.jobs.runtime import retries
 from raftlog.pipelines.jobs.runtime.work import Stopped
 from raftlog.pipelines.jobs.sink.bad_records.repair import Repair
@@ -28,7 +29,6 @@ from raftlog.pipelines.jobs.sink.output import Output
 from raftlog.pipelines.jobs.sink.sink import Sink
 from raftlog.pipelines.jobs.sink.source import cursor
 from raftlog.pipelines.jobs.sink.upserts.builder import ChangeBuilder
-from raftlog.pipelines.pipeline.gaps import read_gaps
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.testing import Cluster
 from tests.in_process import run_here

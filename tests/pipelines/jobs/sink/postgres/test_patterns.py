@@ -16,6 +16,7 @@ from raftlog_cli.commands.jobs.tasks import task_of
 from raftlog_cli.common_options import Given
 
 from raftlog import Admin, Record
+from raftlog.pipelines.job_state.kinds import KINDS
 from raftlog.pipelines.jobs.runtime.job_file import read_jobs
 from raftlog.pipelines.jobs.runtime.work import WorkReport
 from raftlog.pipelines.jobs.sink import destinations
@@ -24,7 +25,6 @@ from raftlog.pipelines.jobs.sink.patterns import topic_ends
 from raftlog.pipelines.jobs.sink.postgres import locks as postgres_locks
 from raftlog.pipelines.jobs.sink.upserts import following
 from raftlog.pipelines.jobs.sink.upserts.rebuilding import Rebuild
-from raftlog.pipelines.pipeline.kinds import KINDS
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.pipelines.jobs.capture.captures import Pipeline

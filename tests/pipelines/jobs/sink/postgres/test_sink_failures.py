@@ -6,7 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.job_state.problems import Cause
 from raftlog.pipelines.jobs.runtime.failures import failure_of
 from raftlog.pipelines.jobs.runtime.retries import StillWaiting
 from raftlog.pipelines.jobs.runtime.work import Destination, Link, WorkReport
@@ -14,7 +15,6 @@ from raftlog.pipelines.jobs.sink import destinations
 from raftlog.pipelines.jobs.sink.patterns.pattern_sink import _Table
 from raftlog.pipelines.jobs.sink.postgres.database import Database as SinkDatabase
 from raftlog.pipelines.jobs.sink.postgres.store import PostgresStore
-from raftlog.pipelines.pipeline.problems import Cause
 from tests.pipelines.jobs.capture.databases import Database
 
 

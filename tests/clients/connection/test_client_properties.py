@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.clients.client.errors import ClientError, InvalidArgument
-from raftlog.clients.client.properties import read_client_properties
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.properties import read_client_properties
+from raftlog.clients.connection.session import Session
 
 
 def written(folder: Path, text: str, name: str = "client.properties") -> Path:

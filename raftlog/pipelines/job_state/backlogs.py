@@ -14,8 +14,8 @@ from raftlog.base.ids import Offset, TopicPartition
 from raftlog.base.protocol.batches import BatchHeader, iterate_batches
 from raftlog.clients.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.clients.admin.queries.offsets import LATEST, known_offsets
-from raftlog.clients.client.brokers import Brokers, Leaders
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers, Leaders
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.batch_fetcher.unpacking import Batches
 
 from .positions import Backlog

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.base.errors import ConfigError
-from raftlog.clients.client.login import ClientLogin
+from raftlog.clients.connection.login import ClientLogin
 from raftlog.ops.local.security.authority import Authority
 
 JAAS = 'Module required username="alice" password="secret";'

@@ -36,8 +36,8 @@ from raftlog.clients.admin.queries.groups import describe_group
 from raftlog.clients.admin.queries.offsets import LATEST, known_offsets
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.topics import partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
 
 from .dismissals import without_dismissed
 from .earlier_reports import earlier_alerts, earlier_problems, without_guessed_gaps

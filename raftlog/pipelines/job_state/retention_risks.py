@@ -12,8 +12,8 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.admin.dead_letter_topics import KEEP_JOBS
 from raftlog.clients.admin.queries.configs import TOPIC, visible_configs
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.waiting_jobs import first_records
 
 from .positions import NEAR_SHARE

@@ -21,9 +21,9 @@ from raftlog.clients.admin.queries.configs import Resource, config_values
 from raftlog.clients.admin.queries.groups import commits_of, describe_group
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.topics import create_if_missing
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized
+from raftlog.clients.connection.wire import check
 from raftlog.clients.records.batch_fetcher.single_fetch import read_windows
 from raftlog.clients.records.dead_letters.names import skip_topic
 

@@ -14,8 +14,8 @@ from raftlog.base.text.display import counted
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.queries.partitions import is_pattern
 from raftlog.clients.admin.queries.rights import lacking_rights
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, InvalidArgument, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
 
 from .assessment import list_jobs
 from .kinds import properties_of

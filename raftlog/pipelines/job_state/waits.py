@@ -20,8 +20,8 @@ from raftlog.base.ids import Offset, TopicPartition
 from raftlog.base.lateness import LATE_AFTER_S, DelayMeter, Look
 from raftlog.clients.admin.queries.groups import commits_of
 from raftlog.clients.admin.queries.offsets import EARLIEST, LATEST, known_offsets
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .backlogs import backlogs_of
 from .delays import falls_behind

@@ -14,8 +14,8 @@ from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.groups import GroupAdmin
 from raftlog.clients.admin.job_groups import has_query_position, replay_advice
 from raftlog.clients.admin.queries.groups import SHARE, commits_of, delete_group, describe_group
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import NotAuthorized, NotFound, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import NotAuthorized, NotFound, Refused
 from raftlog.clients.records.waiting_jobs import later_topics_in, unfinished_in
 
 from .owners import Pipeline

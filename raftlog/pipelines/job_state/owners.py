@@ -48,8 +48,8 @@ from raftlog.clients.admin.queries.groups import (
 from raftlog.clients.admin.queries.rights import lacking_rights
 from raftlog.clients.admin.queries.shares import share_offsets
 from raftlog.clients.admin.retry_topics import retry_prefix
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Unreachable
 from raftlog.clients.records.captured.definition_reader import DefinitionReader
 from raftlog.clients.records.captured.definitions import places_of
 from raftlog.clients.records.captured.erasure import CONFIGS, CapturedTopic

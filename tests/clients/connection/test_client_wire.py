@@ -14,8 +14,8 @@ from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.messages import decode_response, encode_response, parse_request_header
 from raftlog.clients.admin.queries.quorum import describe_quorum
-from raftlog.clients.client.errors import ClientError, Unreachable
-from raftlog.clients.client.wire import WireClient
+from raftlog.clients.connection.errors import ClientError, Unreachable
+from raftlog.clients.connection.wire import WireClient
 from raftlog.ops.local.up.up_watch import summarise
 
 

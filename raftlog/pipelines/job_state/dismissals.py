@@ -23,8 +23,8 @@ from raftlog.base.errors import RaftlogError
 from raftlog.base.ids import JOB_TOPIC_PREFIX, TopicPartition
 from raftlog.base.protocol.batches import Compression, Record
 from raftlog.clients.admin.queries.records import PartitionClient
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused
 
 from .bad_records import BadRecords, Mark, table_id_of
 from .open_gaps import GAP, gaps_in, mark_of

@@ -18,8 +18,8 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import BatchHeader, Compression, Record, iterate_batches
 from raftlog.clients.admin.queries.fetch import fetch_partitions
 from raftlog.clients.admin.queries.records import PartitionClient
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .own_topics import records_in
 from .reports import Checkpoint, Request

@@ -8,11 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.pipelines.pipeline import waits
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.problems import Cause
-from raftlog.pipelines.pipeline.reports import JobStatus, Run
-from tests.pipelines.pipeline.test_verdict_of_jobs import (
+from raftlog.pipelines.job_state import waits
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.problems import Cause
+from raftlog.pipelines.job_state.reports import JobStatus, Run
+from tests.pipelines.job_state.test_verdict_of_jobs import (
     SALES,
     WAITING,
     codes,

@@ -22,8 +22,8 @@ from raftlog.base.protocol.batches import Compression, Record
 from raftlog.base.text.display import iso_time
 from raftlog.base.text.passwords import secret_variables, with_names, without_secrets
 from raftlog.clients.admin.queries.records import PartitionClient
-from raftlog.clients.client.brokers import Brokers, is_retriable
-from raftlog.clients.client.errors import Refused
+from raftlog.clients.connection.brokers import Brokers, is_retriable
+from raftlog.clients.connection.errors import Refused
 
 from .links import Link
 from .own_topics import ensure_topic, has_topic, records_in

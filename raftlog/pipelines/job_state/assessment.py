@@ -8,8 +8,8 @@ from contextlib import suppress
 
 from raftlog.base.ids import MIRROR_SOURCE_CONFIG, MIRROR_STOP_CONFIG, TopicPartition
 from raftlog.clients.admin.queries.transactions import open_transactions, owners_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .evidence import Evidence, JobEvidence, Reading
 from .kinds import properties_of

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftlog.clients.client.interrupts import Interrupts
+from raftlog.clients.connection.interrupts import Interrupts
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")

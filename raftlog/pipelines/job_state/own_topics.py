@@ -8,9 +8,9 @@ from typing import Final
 
 from raftlog.base.protocol.batches import BatchHeader, Record, iterate_records
 from raftlog.clients.admin.queries.topics import create_if_missing, partition_count_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.wire import check
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.wire import check
 
 BATCH_BYTES_MAX: Final = 1 << 20
 TOPIC_CONFIGS: Final = {

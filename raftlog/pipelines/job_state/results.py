@@ -15,8 +15,8 @@ from raftlog.base.ids import (
 )
 from raftlog.clients.admin.queries.configs import TOPIC, visible_configs
 from raftlog.clients.admin.queries.groups import commits_of
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, NotAuthorized, Unreachable
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Unreachable
 from raftlog.clients.records.identity import mirror_configs
 from raftlog.clients.records.record_reader.reader import (
     READ_COMMITTED,

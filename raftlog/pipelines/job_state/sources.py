@@ -22,8 +22,8 @@ from raftlog.clients.admin.queries.offsets import (
     local_starts,
 )
 from raftlog.clients.admin.queries.partitions import grouped, partitions_in
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.identity import shared_ends
 
 from .backlogs import backlogs_of

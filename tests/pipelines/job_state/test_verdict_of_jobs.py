@@ -12,13 +12,13 @@ import pytest
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Record
 from raftlog.ops.doctor.metrics import JobMetrics
-from raftlog.pipelines.pipeline.bad_records import BadTable, Mark
-from raftlog.pipelines.pipeline.evidence import Evidence, JobEvidence, Reading
-from raftlog.pipelines.pipeline.links import Difference, Link
-from raftlog.pipelines.pipeline.own_topics import BATCH_BYTES_MAX
-from raftlog.pipelines.pipeline.positions import Backlog, Position, Source
-from raftlog.pipelines.pipeline.problems import CAUSES, Cause, Problem
-from raftlog.pipelines.pipeline.reports import (
+from raftlog.pipelines.job_state.bad_records import BadTable, Mark
+from raftlog.pipelines.job_state.evidence import Evidence, JobEvidence, Reading
+from raftlog.pipelines.job_state.links import Difference, Link
+from raftlog.pipelines.job_state.own_topics import BATCH_BYTES_MAX
+from raftlog.pipelines.job_state.positions import Backlog, Position, Source
+from raftlog.pipelines.job_state.problems import CAUSES, Cause, Problem
+from raftlog.pipelines.job_state.reports import (
     LIVE_STATES,
     STUCK_AFTER_S,
     JobStatus,
@@ -27,9 +27,9 @@ from raftlog.pipelines.pipeline.reports import (
     continued,
     with_problems,
 )
-from raftlog.pipelines.pipeline.status import DEAD_AFTER_S, KEY, as_seen_at, decode, encode
-from raftlog.pipelines.pipeline.verdict import verdict
-from raftlog.pipelines.pipeline.waits import WAITS_MAX, WaitClock
+from raftlog.pipelines.job_state.status import DEAD_AFTER_S, KEY, as_seen_at, decode, encode
+from raftlog.pipelines.job_state.verdict import verdict
+from raftlog.pipelines.job_state.waits import WAITS_MAX, WaitClock
 from tests.seeds import seeds
 
 NOW_MS = 1_800_000_000_000

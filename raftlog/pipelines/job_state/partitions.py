@@ -15,10 +15,10 @@ from raftlog.clients.admin.queries.offsets import LATEST, known_offsets
 from raftlog.clients.admin.queries.topics import create_partitions
 from raftlog.clients.admin.retention import POLICY
 from raftlog.clients.admin.topics import checked_assignment
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.deadlines import limited, until
-from raftlog.clients.client.errors import ClientError
-from raftlog.clients.client.topic_changes import wait_for_writers
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.deadlines import limited, until
+from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.topic_changes import wait_for_writers
 
 
 class PartitionAdmin(Connected):

@@ -9,9 +9,9 @@ from raftlog_cli.commands.jobs.tasks import COMMAND_MODULES
 from raftlog_cli.main import run
 
 from raftlog.base.protocol.batches import Record
-from raftlog.pipelines.pipeline.kinds import KINDS, JobKind, properties_of
-from raftlog.pipelines.pipeline.reports import JobStatus
-from raftlog.pipelines.pipeline.status import KEY, decode, encode
+from raftlog.pipelines.job_state.kinds import KINDS, JobKind, properties_of
+from raftlog.pipelines.job_state.reports import JobStatus
+from raftlog.pipelines.job_state.status import KEY, decode, encode
 from tests.manual_pages import ROOT
 
 *FIRST_PLURALS, LAST_PLURAL = (kind.plural for kind in KINDS.values())

@@ -7,22 +7,22 @@ from typing import Any
 import pytest
 
 from raftlog.base.lateness import Delay
-from raftlog.clients.client.throttling import ThrottledTime
+from raftlog.clients.connection.throttling import ThrottledTime
 from raftlog.ops.doctor.checks.jobs import job_findings
 from raftlog.ops.doctor.facts import Facts
 from raftlog.ops.doctor.metrics import JobMetrics
+from raftlog.pipelines.job_state.evidence import Evidence, JobEvidence
+from raftlog.pipelines.job_state.instances import combined
+from raftlog.pipelines.job_state.links import Link
+from raftlog.pipelines.job_state.open_gaps import as_gap, in_result, lacking_gaps
+from raftlog.pipelines.job_state.positions import Backlog
+from raftlog.pipelines.job_state.problems import Cause, Problem
+from raftlog.pipelines.job_state.reports import JobStatus, Run, Throttle, notes_of, without_details
+from raftlog.pipelines.job_state.verdict import verdict
 from raftlog.pipelines.jobs.runtime import logged
 from raftlog.pipelines.jobs.runtime.logged import LogOnly, WarningLog
 from raftlog.pipelines.jobs.runtime.work import WorkReport
-from raftlog.pipelines.pipeline.evidence import Evidence, JobEvidence
-from raftlog.pipelines.pipeline.instances import combined
-from raftlog.pipelines.pipeline.links import Link
-from raftlog.pipelines.pipeline.open_gaps import as_gap, in_result, lacking_gaps
-from raftlog.pipelines.pipeline.positions import Backlog
-from raftlog.pipelines.pipeline.problems import Cause, Problem
-from raftlog.pipelines.pipeline.reports import JobStatus, Run, Throttle, notes_of, without_details
-from raftlog.pipelines.pipeline.verdict import verdict
-from tests.pipelines.pipeline.test_verdict_of_jobs import (
+from tests.pipelines.job_state.test_verdict_of_jobs import (
     CAUGHT_UP,
     NOW_MS,
     WAITING,

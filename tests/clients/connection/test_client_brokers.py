@@ -22,10 +22,10 @@ from raftlog.base.protocol.messages import (
 from raftlog.clients.admin.queries.configs import Change, Resource, alter_configs
 from raftlog.clients.admin.queries.offsets import LATEST, MAX_TIMESTAMP, OffsetAt, list_offsets
 from raftlog.clients.admin.queries.topics import describe_topics
-from raftlog.clients.client import wire
-from raftlog.clients.client.brokers import Brokers
-from raftlog.clients.client.errors import ClientError, Refused, Unreachable
-from raftlog.clients.client.session import Session
+from raftlog.clients.connection import wire
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.session import Session
 
 LIST_OFFSETS = 2
 METADATA = 3
