@@ -42,10 +42,10 @@ _SETUP: Final = """
 import sys
 from mypyc.build import mypycify
 from setuptools import setup
-size, *paths = sys.argv[1:]
+group, size, *paths = sys.argv[1:]
 # With a C file for each module, the compiler needs far less memory, but a small build is slower.
 modules = mypycify(
-    paths, opt_level="1", debug_level="0", group_name="raftlog_compiled", multi_file=size == "full"
+    paths, opt_level="1", debug_level="0", group_name=group, multi_file=size == "full"
 )
 arguments = ["-q", "build_ext", "--build-lib", "built"]
 setup(name="raftlog", packages=[], ext_modules=modules, script_args=arguments)
@@ -166,6 +166,7 @@ def _build_copy(package: Path, work: Path, is_small: bool) -> Path:
         work,
         "compiling failed",
         _SETUP,
+        compiled.GROUP,
         "small" if is_small else "full",
         *map(_path_of, modules),
     )

@@ -20,6 +20,7 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from importlib import import_module
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
@@ -55,6 +56,8 @@ DEFAULT_HOME: Final = Path("__pycache__", "compiled.d")
 SOURCE: Final = "source"
 PARTLY_COMPILED: Final = "partly compiled"
 FULLY_COMPILED: Final = "compiled"
+GROUP: Final = "raftlog_compiled"
+SHARED_LIBRARY: Final = f"{GROUP}__mypyc"  # The binary with the code of all modules.
 STANDALONE_MODULE: Final = "raftlog.base.protocol.record_fields"
 STANDALONE_SOURCE: Final = "standalone"  # A file in each build, with the source of that module.
 SMALL_MODULES: Final = ("raftlog.base.protocol.record_scan", STANDALONE_MODULE)
@@ -216,15 +219,10 @@ def _can_load(build: Path) -> bool:
     It may have been built for a newer C library, or its file system may be mounted with `noexec`.
     """
     try:
-        _shared_libraries(build)
+        _Finder(build).load(SHARED_LIBRARY)
     except Exception:
         return False
     return True
-
-
-def _shared_libraries(build: Path) -> dict[str, ModuleType]:
-    finder = _Finder(build)
-    return {name: finder.load(name) for name in finder.paths.keys() - set(modules_of(build))}
 
 
 def is_expected() -> bool:
@@ -262,16 +260,17 @@ def use() -> bool:
     return is_used()
 
 
-def standalone(module: ModuleType) -> ModuleType:
-    """Return STANDALONE_MODULE from an intact build of its present source, or else `module`."""
+def standalone() -> ModuleType:
+    """Return STANDALONE_MODULE: from an intact build of its present source, or else as imported."""
+    module = import_module(STANDALONE_MODULE)
     if is_turned_off() or is_used():
         return module
     shipped = () if os.environ.get(VARIABLE) else (PACKAGE / SHIPPED,)
     for directory in (home(), *shipped):
-        with suppress(OSError):
+        with suppress(Exception):  # A newer build may remove this one at any moment.
             for build in builds(directory):
                 if _has_source_of(build, module) and is_whole(build):
-                    return _load_beside(module, build)
+                    return _load_binary_of(module, build)
     return module
 
 
@@ -282,12 +281,13 @@ def _has_source_of(build: Path, module: ModuleType) -> bool:
         return False
 
 
-def _load_beside(module: ModuleType, build: Path) -> ModuleType:
-    """Return the compiled version of an imported module. All imports still get the source."""
+def _load_binary_of(module: ModuleType, build: Path) -> ModuleType:
+    """Return the compiled version of an imported module. Later imports still get the source."""
+    finder = _Finder(build)
     # The binary of a module imports the shared library, and registers itself.
-    sys.modules.update(_shared_libraries(build))
+    sys.modules[SHARED_LIBRARY] = finder.load(SHARED_LIBRARY)
     try:
-        return _Finder(build).load(module.__name__)
+        return finder.load(module.__name__)
     finally:
         sys.modules[module.__name__] = module
 

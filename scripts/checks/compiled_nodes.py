@@ -22,7 +22,7 @@ WRITES: Final = 100
 
 
 def main() -> None:
-    if compiled.standalone(record_fields) is record_fields:
+    if compiled.standalone() is record_fields:
         sys.exit("readers run the source")
     with running_cluster(3) as cluster:
         for node in cluster.nodes.values():

@@ -35,6 +35,7 @@ def home(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> pathlib.Pat
     monkeypatch.setenv(compiled.VARIABLE, str(tmp_path / "home"))
     monkeypatch.setattr(compiled, "MODULES", ("raftlog.hot",))
     monkeypatch.setattr(compiled, "SMALL_MODULES", ("raftlog.hottest",))
+    monkeypatch.setattr(compiled, "SHARED_LIBRARY", "shared")
     monkeypatch.setattr(compiling, "missing_tools", lambda: None)
     monkeypatch.setattr(compiled, "module_from_spec", lambda spec: None)
     monkeypatch.setattr(
@@ -251,8 +252,8 @@ runpy.run_module(sys.argv.pop(1), run_name="__main__")
 def test_readers_take_only_an_intact_build_of_their_modules_source(
     home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(compiled, "_load_beside", lambda _module, build: build)
-    assert compiled.standalone(record_fields) is record_fields
+    monkeypatch.setattr(compiled, "_load_binary_of", lambda _module, build: build)
+    assert compiled.standalone() is record_fields
     source = pathlib.Path(record_fields.__file__).read_bytes()
     builds = [home / f"raftlog-{number:020}" for number in range(4)]
     for build in builds:
@@ -260,9 +261,26 @@ def test_readers_take_only_an_intact_build_of_their_modules_source(
     (builds[1] / compiled.STANDALONE_SOURCE).write_bytes(source + b"#")
     (builds[2] / compiled.STANDALONE_SOURCE).write_bytes(source)
     (builds[2] / f"shared{EXTENSION_SUFFIXES[0]}").write_text("sh")
-    assert compiled.standalone(record_fields) is record_fields
+    assert compiled.standalone() is record_fields
     (builds[3] / compiled.STANDALONE_SOURCE).write_bytes(source)
-    assert compiled.standalone(record_fields) == builds[3]
+    assert compiled.standalone() == builds[3]
+
+
+def test_readers_load_no_other_binary_and_outlast_the_removal_of_their_build(
+    home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    build = home / f"raftlog-{'0' * 20}"
+    pretend_build(build, ("raftlog/hot", "raftlog/formerly_hot", "shared"))
+    shutil.copyfile(record_fields.__file__, build / compiled.STANDALONE_SOURCE)
+    loaded = []
+
+    def load(spec):
+        loaded.append(spec.name)
+        shutil.rmtree(build)
+
+    monkeypatch.setattr(compiled, "module_from_spec", load)
+    assert compiled.standalone() is record_fields
+    assert loaded == ["shared"]
 
 
 def test_the_module_of_the_readers_imports_nothing_from_raftlog() -> None:

@@ -50,6 +50,24 @@ def values(records: Iterator[Any], count: int | None = None) -> list[bytes]:
     return [record.value for record in islice(records, count)]
 
 
+def test_a_chunk_has_only_a_part_of_a_large_batch(cluster: Cluster) -> None:
+    cluster.create_topic("large-batch")
+    settings = {"compression.type": "zstd", "linger.ms": 60_000}
+    sizes = {"message.max.bytes": 20 * LARGE_BYTES, "batch.size": 20 * LARGE_BYTES}
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, **settings, **sizes})
+    producer.list_topics("large-batch")
+    for _ in range(100):
+        producer.produce("large-batch", bytes(LARGE_BYTES // 10), partition=0)
+    assert producer.flush(30) == 0
+    key = TopicPartition("large-batch", 0)
+    session = Session(cluster.bootstrap_servers)
+    with closing(Reader(session, [key.topic], events=Events())) as opened:
+        opened.assign({key: 0}, {key: 100})
+        counts = list(map(len, opened.chunks(Selection())))
+    assert sum(counts) == 100
+    assert max(counts) <= 10
+
+
 @pytest.mark.parametrize("kind", ["alone", "group", "share_group"])
 def test_one_batch_is_unpacked_at_a_time(
     kind: str, cluster: Cluster, admin: Admin, monkeypatch: pytest.MonkeyPatch

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 from raftlog.base import compiled
 from raftlog.base.errors import CorruptMessage, MessageTooLarge, RaftlogError
 from raftlog.base.ids import NO_LEADER_EPOCH, TopicPartition
-from raftlog.base.protocol import record_fields
 from raftlog.base.protocol.batches import (
     COMPRESSION_MASK,
     CONTROL,
@@ -39,7 +38,7 @@ from .old_formats import as_batch, merged_size_at, message_size_at, old_records
 BATCH_BYTES_MAX: Final = 100_000_000
 EXPECTED_RATIO_MAX: Final = 32  # One batch of zeros must not give the next one a huge buffer.
 
-_read_run: Final = compiled.standalone(record_fields).read_run
+_read_run: Final = compiled.standalone().read_run  # From record_fields.py, compiled if possible.
 
 
 class DamagedBatch(ClientError):

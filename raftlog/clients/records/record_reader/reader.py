@@ -726,7 +726,12 @@ class Reader:
         first = last = failure = None
         epoch = NO_LEADER_EPOCH
         try:
-            while read < count and (records := rest.take(count - read)):
+            while read < count:
+                opened_bytes = batches.unpacked_bytes
+                if not (records := rest.take(count - read)):
+                    break
+                # One batch has several runs only if it is large.
+                is_large = read > 0 and batches.unpacked_bytes == opened_bytes
                 if first is None:
                     first = records[0].offset, batches.leader_epoch
                 if decode is None and is_wanted is every_record:
@@ -739,7 +744,7 @@ class Reader:
                         if is_wanted(record):
                             chunk.append(record)
                         last, epoch = record, batches.leader_epoch
-                if batches.unpacked_bytes > bytes_max:
+                if is_large or batches.unpacked_bytes > bytes_max:
                     break
         except Exception as error:
             failure = error
