@@ -104,6 +104,20 @@ def test_a_damaged_leader_epoch_checkpoint_is_built_from_the_batches(tmp_path: P
     ]
 
 
+def test_an_epoch_without_records_does_not_stay_in_the_checkpoint(tmp_path: Path) -> None:
+    directory = str(tmp_path / "flights-3")
+    log = new_log(OsFiles(), directory)
+    log.append_as_follower(batch(b"a", base_offset=0, leader_epoch=2))
+    log.epochs.assign(3, 1)  # It leads, but gets no record.
+    run(log.close())
+    log = open_log(OsFiles(), directory, clean_shutdown=True, recovery_point=1)
+    log.append_as_follower(batch(b"b", base_offset=1, leader_epoch=2))
+    run(log.close())
+    log = open_log(OsFiles(), directory, clean_shutdown=True, recovery_point=2)
+    assert log.epochs.entries() == [(2, 0)]
+    assert not log.damage.rebuilt
+
+
 def test_preallocated_zeros_in_indexes_are_ignored(tmp_path: Path) -> None:
     directory = tmp_path / "flights-3"
     log = new_log(OsFiles(), str(directory), index_interval_bytes=0)

@@ -52,6 +52,7 @@ class LogFlusher:
         *,
         clock: Clock,
         topic_id: TopicId,
+        written_epochs: EpochCache | None,
         recovery_point: Offset,
         end_offset: Offset,
     ) -> None:
@@ -78,7 +79,7 @@ class LogFlusher:
         self._snapshots = snapshots
         self._clock = clock
         # The leader epochs that their file has, or None if that is unknown.
-        self._written_epochs: object = epochs.entries()
+        self._written_epochs: object = None if written_epochs is None else written_epochs.entries()
         # The temporary file with new leader epochs, between `write_all` and `replace_epochs`.
         self._new_epochs: str | None = None
 

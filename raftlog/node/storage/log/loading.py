@@ -100,7 +100,8 @@ class Loaded(Struct):
     recovery_point: Offset
     log_start_offset: Offset = 0  # Below the local start if the log may be tiered. See tiered.py.
     damage: LogDamage = msgspec_field(default_factory=LogDamage)
-    are_epochs_rebuilt: bool = False
+    # The leader epochs that their file has, or None if that is unknown. Loading may have cut some.
+    written_epochs: EpochCache | None = msgspec_field(default_factory=EpochCache)
     unconfirmed_epoch_starts: set[Offset] = msgspec_field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -1015,7 +1016,7 @@ class Loader:
             recovery_point=recovery_point,
             log_start_offset=self.bounds.log_start_offset,
             damage=self.damage,
-            are_epochs_rebuilt=self.are_epochs_rebuilt,
+            written_epochs=None if self.are_epochs_rebuilt else self.stored_epochs,
             unconfirmed_epoch_starts=self._unconfirmed_epoch_starts(),
         )
 

@@ -137,8 +137,6 @@ class Log(LogAppends, DerivedFiles, TieredLog):
             config=config,
             clock=clock,
         )
-        if loaded.are_epochs_rebuilt:
-            log.flusher.forget_epochs()
         if not bounds.clean_shutdown:
             log.flusher.assume_unsynced()
             # A log without a topic id has no partition.metadata to sync.

@@ -66,6 +66,7 @@ class LogState:
             loaded.snapshots,
             clock=clock,
             topic_id=topic_id,
+            written_epochs=loaded.written_epochs,
             recovery_point=loaded.recovery_point,
             end_offset=loaded.log_end_offset,
         )
