@@ -156,8 +156,6 @@ class Application:
             refusal.__context__ = None
             _, splitter, _ = self.rules
             refusal = splitter.with_advice(request, refusal)
-            if refusal.status == 409:  # Only the operator can fix this, so the job reports it.
-                self.tally.note_failure(topic, failure_of(ClientError(str(refusal))), time.time())
         except Exception as error:
             is_ours = isinstance(error, ClientError | RaftlogError)
             # The text of another error may quote the body.

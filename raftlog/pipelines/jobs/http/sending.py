@@ -8,7 +8,6 @@ from typing import Final
 
 from raftlog.base.codes import Code
 from raftlog.base.text.spelling import as_option
-from raftlog.clients.records.librdkafka_producer.topic_partitioner import WouldSplitKey
 from raftlog.clients.records.producing import ProduceOptions
 from raftlog.clients.records.shared_producer.publisher import Call, Publisher
 from raftlog.clients.records.shared_producer.waiting import InLoop
@@ -72,18 +71,14 @@ class Sender:
         if may_misfit and (misfit := await call.check(records)):
             raise _refusal_of(misfit.error.code, f"record {misfit.position + 1}: {misfit.error}")
         part_length = min(PART_RECORDS_MAX, 1 + len(records) * PART_BYTES // size_bytes)
+        if len(records) > part_length:
+            # The sender repeats a refused request, which must not store its first parts each time.
+            await call.check_keys(records)
         for start in range(0, len(records), part_length):
             if start:
                 call.begin_next_part()
                 await call.refresh_topic()
-            try:
-                if not start and len(records) > part_length:
-                    await call.check_keys(records)
-                delivery = await call.send(records[start : start + part_length])
-            except WouldSplitKey as refusal:
-                if start:  # The topic has changed meanwhile, and earlier parts are written.
-                    raise
-                raise Refusal(409, "key", str(refusal)) from None
+            delivery = await call.send(records[start : start + part_length])
             if delivery.errors:
                 raise await call.error_of(delivery)
             if places is not None:

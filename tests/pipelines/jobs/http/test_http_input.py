@@ -577,7 +577,7 @@ def test_a_request_that_would_split_a_key_is_refused_as_a_whole(
     bodies = [json.dumps({"records": each}).encode() for each in ([split], [placed, placed, split])]
     header = "Content-Type: application/vnd.kafka.json.v2+json"
     with running(cluster, client):
-        assert [client.post(body, header) for body in bodies] == [409, 409]
+        assert [client.post(body, header) for body in bodies] == [503, 503]
         eventually(lambda: "--partitioner" in str(read_status(brokers, client.topic)))
     assert len(cluster.records(client.topic)) == 20
     with running(cluster, client, partitioner=["librdkafka"]):
