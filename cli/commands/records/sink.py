@@ -152,8 +152,9 @@ def sink(
 
     It runs until it is stopped, unless --until-end is given.
 
-    It creates the table, and continues after the table's last commit. Records that do not fit the
-    columns go into a second table, whose name ends in _errors. `raftlog docs sink` has the details.
+    It creates the table, and continues after the table's last commit. It stops before a value that
+    a guessed type can't hold, and names the --types that continues. Other records that do not fit
+    go into a second table, whose name ends in _errors. `raftlog docs sink` has the details.
 
     With a pattern, each topic gets its own table, also a topic that appears later. With --upsert
     or a pattern, --until-end has the exit status 1 if a table differs from its source.
@@ -179,16 +180,18 @@ def sink(
     def options_of(topic: str) -> Options:
         from raftlog.pipelines.jobs.sink.options import Options
         from raftlog.pipelines.jobs.sink.patterns.pattern_sink import THREAD_COUNT
-        from raftlog.pipelines.tables.declared import Wanted
+        from raftlog.pipelines.tables.declared import Wanted, as_option, as_option_for_topic
         from raftlog.pipelines.tables.lake_partitions import parse_partitions
 
+        declaration = parse_declaration(_types_of(topic, types or (), pattern=pattern))
+        option = as_option if pattern is None else partial(as_option_for_topic, topic)
         return Options(
             until_end=until_end or repair,
             interval_s=interval_s,
             group=group,
             registry=registry,
             accepts_loss=accept_loss,
-            types=Wanted(parse_declaration(_types_of(topic, types or (), pattern=pattern))),
+            types=Wanted(declaration, option),
             partition_by=parse_partitions(partition_by or ()),
             stops_at_bad=stop_at_bad,
             repairs=repair,
@@ -388,7 +391,7 @@ def _print_commit(
     if commit.has_many_errors:
         share = f"{commit.errors:,} of {commit.rows + commit.errors:,} records are bad"
         missing = "" if upserts else f", and are missing in {place}"
-        way = "--types COLUMN=TYPE --repair"
+        way = f"{options.types.option('COLUMN=TYPE')} --repair"
         if options.decisions.job:
             repair = options.command_for("repair")
             way = f"`types` in the job's file, `raftlog jobs reload` and {repair}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
@@ -55,6 +56,11 @@ AS_GIVEN: Final = (
 def as_option(declaration: str) -> str:
     _, _, arguments = shell_command("raftlog", "--types", declaration).partition(" ")
     return arguments
+
+
+def as_option_for_topic(topic: str, declaration: str) -> str:
+    """Return the option for a command that reads several topics."""
+    return as_option(f"{topic}:{declaration}")
 
 
 def as_argument(declaration: str) -> str:
@@ -233,14 +239,12 @@ def wanted_by_topic(
             raise InvalidArgument(f"types are declared for the topic {topic}, which does not exist")
         elif len(read) > 1:
             raise InvalidArgument(
-                f"the query reads several topics, so name one: {as_option(f'{read[0]}:{text}')}"
+                f"the query reads several topics, so name one: {as_option_for_topic(read[0], text)}"
             )
         elif read:
             by_topic[read[0]].append(text)
 
     def option_for(topic: str) -> Callable[[str], str]:
-        return (
-            as_option if len(read) == 1 else lambda declaration: as_option(f"{topic}:{declaration}")
-        )
+        return as_option if len(read) == 1 else partial(as_option_for_topic, topic)
 
     return {topic: Wanted(parse_declaration(by_topic[topic]), option_for(topic)) for topic in read}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
@@ -56,7 +56,9 @@ def parse_partitions(texts: Iterable[str]) -> tuple[PartitionField, ...]:
     return tuple(dict.fromkeys(fields))
 
 
-def check_partitions(fields: Sequence[PartitionField], schema: pa.Schema) -> None:
+def check_partitions(
+    fields: Sequence[PartitionField], schema: pa.Schema, option: Callable[[str], str]
+) -> None:
     """Raise InvalidArgument unless a table with these columns can have these partitions."""
     for field in fields:
         name = field.column
@@ -70,7 +72,7 @@ def check_partitions(fields: Sequence[PartitionField], schema: pa.Schema) -> Non
         if field.is_by_day and not any(test(kind) for test in BY_DAY):
             raise InvalidArgument(
                 f"--partition-by {field}: {name} has the type {kind}; "
-                f"declare it with --types {name}=timestamp"
+                f"declare it with {option(f'{name}=timestamp')}"
             )
         if not field.is_by_day and not any(test(kind) for test in BY_VALUE):
             choices = f"text, integers, booleans and dates, or {DAY}(COLUMN) of a time"

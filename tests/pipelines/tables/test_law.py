@@ -53,7 +53,7 @@ from tests.seeds import seeds
 # What a valid record may have that its column can't hold.
 EXCUSES = re.compile(
     r"outside the day|JSON does not allow|of type (date32|timestamp|duration|double|string)|"
-    r"can't keep the digits|more digits than|null among numbers"
+    r"can't keep the digits|more digits than|null among"
 )
 TIME = re.compile(r"\d-\d\d-|\d:\d\d:|^-?[\d.]+s$")
 # In a row that keeps its bytes, a column of text shows other values as their JSON.

@@ -29,6 +29,7 @@ ITEM: Final = "[]"  # The step of a place that leads to the items of a list or a
 SUBJECT: Final = "subject:"
 SCHEMA_SUFFIXES: Final = (".avsc", ".json", ".proto")
 DECIMAL_DIGITS_MAX: Final = 38  # DuckDB, Polars and Spark have no larger decimals.
+NUMERIC_SCALE: Final = 18  # For a plain `numeric`, where a decimal needs a fixed scale.
 NESTING_MAX: Final = 12
 NAMES: Final = {  # The name of a type, by each of its spellings.
     **dict.fromkeys(("boolean", "bool"), "boolean"),
@@ -64,6 +65,7 @@ class ColumnType:
     scale: int = 0
     unit: str = "us"
     item: ColumnType | None = None
+    is_unsized: bool = False  # True for a plain `numeric`, whose digits PostgreSQL does not limit.
 
 
 @dataclass(frozen=True)
@@ -180,6 +182,8 @@ def parse_type(text: str) -> ColumnType:
         return ColumnType(NAMES[spelling])
     if timestamp := _TIMESTAMP.fullmatch(spelling):
         return ColumnType("timestamp", unit=timestamp[1] or "us")
+    if spelling == "numeric":
+        return ColumnType("decimal", DECIMAL_DIGITS_MAX, NUMERIC_SCALE, is_unsized=True)
     if decimal := _DECIMAL.fullmatch(spelling):
         precision, scale = map(int, decimal.groups(default="0"))
         if not 0 < precision <= DECIMAL_DIGITS_MAX or scale > precision:

@@ -9,7 +9,7 @@ from typing import Final
 import pyarrow as pa
 
 from raftlog.pipelines.jobs.runtime.consent import Consent
-from raftlog.pipelines.tables.declared import Wanted
+from raftlog.pipelines.tables.declared import Wanted, as_option
 from raftlog.pipelines.tables.lake_partitions import PartitionField
 
 from . import INTERVAL_S_DEFAULT
@@ -34,7 +34,7 @@ class Options(Consent):
     interval_s: float = INTERVAL_S_DEFAULT
     group: str | None = None
     registry: str | None = None
-    types: Wanted = field(default_factory=Wanted)
+    types: Wanted = field(default_factory=lambda: Wanted(option=as_option))
     partition_by: tuple[PartitionField, ...] = ()
     stops_at_bad: bool = False
     repairs: bool = False

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from functools import lru_cache, partial
@@ -25,7 +25,7 @@ from raftlog.clients.records.schemas.declared_types import text_of_place
 
 from ..columns import KEY, OFFSET, PARTITION, TIMESTAMP, TIMESTAMP_TYPE
 from ..declared import as_option
-from ..formats.simple_values import INT64, exact_double, fitting
+from ..formats.simple_values import INT64, exact_double, fitting, unpadded
 from ..formats.types import DECIMAL_DIGITS_MAX, Type
 from ..table import NO_TIME
 from . import kinds
@@ -132,7 +132,9 @@ def _timestamp_of(kind: Type, value: Any) -> datetime:
     return moment if kind.tz else moment.replace(tzinfo=None)
 
 
-def convert_rows(changes: Sequence[Change], layout: ChangeLayout) -> list[tuple[Change, str]]:
+def convert_rows(
+    changes: Sequence[Change], layout: ChangeLayout, option: Callable[[str], str] = as_option
+) -> list[tuple[Change, str]]:
     """Replace the values of the rows with those that Arrow takes.
 
     Return the changes with a value that does not fit, and why. That value becomes null, and its
@@ -151,15 +153,15 @@ def convert_rows(changes: Sequence[Change], layout: ChangeLayout) -> list[tuple[
                 except UNREADABLE:
                     row[field] = None
                     change.misfits += (field,)
-                    reason = "; ".join(filter(None, (reason, _reason(column, value))))
+                    reason = "; ".join(filter(None, (reason, _reason(column, value, option))))
         if reason is not None:
             misfits.append((change, reason))
     return misfits
 
 
-def _reason(column: Column, value: Any) -> str:
-    option = as_option(f"{text_of_place((column.field,))}=string")
-    return misfit_reason(column, arrow_type(column.arrow_kind), value, f"{option} would keep it")
+def _reason(column: Column, value: Any, option: Callable[[str], str]) -> str:
+    advice = option(f"{text_of_place((column.field,))}=string")
+    return misfit_reason(column, arrow_type(column.arrow_kind), value, f"{advice} would keep it")
 
 
 def misfit_reason(column: Column, type_name: object, value: Any, detail: str) -> str:
@@ -248,7 +250,9 @@ def changes_of(
         )
 
 
-def retyped(values: pa.ChunkedArray, column: Column) -> pa.Array:
+def retyped(
+    values: pa.ChunkedArray, column: Column, option: Callable[[str], str] = as_option
+) -> pa.Array:
     """Convert the stored values of a column to its new kind. Raises ValueError."""
     declared = declared_conversion(column.kind, is_envelope=True) if column.is_declared else None
     convert = converter(column.arrow_kind)
@@ -264,15 +268,23 @@ def retyped(values: pa.ChunkedArray, column: Column) -> pa.Array:
                 value = declared(value)
             found.append(None if value is None else convert(value))
         except UNREADABLE:
-            raise ValueError(f"a row in the table does not fit: {_reason(column, value)}") from None
+            reason = _reason(column, value, option)
+            raise ValueError(f"a row in the table does not fit: {reason}") from None
     return pa.array(found, arrow_type(column.arrow_kind))
+
+
+def number_texts(numbers: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Return guessed doubles or decimals as text, without the zeros that their type has added."""
+    values = map(_as_json_value, numbers.to_pylist())
+    texts = [None if value is None else unpadded(text_of(value)) for value in values]
+    return pa.chunked_array([texts], pa.string())
 
 
 def _without_padding(value: Any) -> Any:
     """Remove the zeros that the scale of a decimal type has added."""
     if type(value) is list:
         return list(map(_without_padding, value))
-    return value.rstrip("0").removesuffix(".") if type(value) is str and "." in value else value
+    return unpadded(value) if type(value) is str else value
 
 
 def _as_json_value(value: Any) -> Any:

@@ -210,4 +210,8 @@ def declared_kinds(wanted: Wanted) -> dict[str, str]:
     columns = wanted.resolve(lambda: None).columns
     if any(len(place) > 1 or place[0] == KEY for place in columns):
         raise refusal
-    return {field: declared_kind(kind) for (field,), kind in columns.items()}
+    unsized = {place for place, kind in wanted.declaration.columns.items() if kind.is_unsized}
+    return {
+        place[0]: NUMERIC if place in unsized else declared_kind(kind)
+        for place, kind in columns.items()
+    }

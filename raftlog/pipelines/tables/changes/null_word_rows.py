@@ -12,6 +12,7 @@ from raftlog.clients.records.formats.values import NOT_FINITE_NAMES, is_null_wor
 
 from ..formats.inference import Guess
 from ..formats.misfits import null_word_reason
+from ..formats.null_words import has_null_words
 from ..formats.types import UNKNOWN, is_number
 from .arrow_rows import arrow_type
 from .change import PLAIN, Change, Form
@@ -58,7 +59,7 @@ def clear_null_words(
     *,
     is_needed: Callable[[str], bool] = lambda _: False,
 ) -> None:
-    """Set such words to None in the columns of numbers, and in the new fields of numbers.
+    """Set such words to None in the columns of numbers or booleans, and in new fields of numbers.
 
     The words stay in a field for which `is_needed` is true, but they do not decide its kind.
     """
@@ -66,14 +67,15 @@ def clear_null_words(
     kinds = {column.field: column.kind for column in layout.columns}
     guessed = {field for form in {each.form for each in plain} for field in form.guessed}
     for field in sorted(guessed | layout.declared.keys()):
-        if field in kinds and not is_number(arrow_type(kinds[field])):
+        kind = arrow_type(kinds.get(field, BIGINT))
+        if not has_null_words(kind):
             continue
         gaps = [change for change in plain if _is_gap(change.row.get(field))]
         if gaps and (field in kinds or _has_numbers(plain, field)):
             for change in gaps:
                 change.form = _with_number(change.form, field)
                 if not is_needed(field):
-                    report(null_word_reason(change.row[field], (field,)))
+                    report(null_word_reason(change.row[field], (field,), kind))
                     change.row[field] = None
 
 

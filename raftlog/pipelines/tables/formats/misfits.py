@@ -64,7 +64,7 @@ def explained(
         return reason
     place = _place_of(problem, columns, schema)
     if isinstance(problem, NullWord):
-        reason = null_word_reason(problem.value, place)
+        reason = null_word_reason(problem.value, place, type_at(columns, place))
         if option is not None:
             reason += f"; {option(declaration_of(place, pa.string()))} keeps all values as text"
         return Misfit.of(reason, place, problem.value, pa.string(), is_evolved=False)
@@ -110,8 +110,9 @@ def wider_type(current: Type, misfit: Misfit) -> Type | None:
     return needed if is_same_kind else None
 
 
-def null_word_reason(word: str, place: Place) -> str:
-    return f"has {quoted(word)} in {text_of_place(place)}, which is null among numbers"
+def null_word_reason(word: str, place: Place, kind: Type) -> str:
+    others = "booleans" if types.is_boolean(kind) else "numbers"
+    return f"has {quoted(word)} in {text_of_place(place)}, which is null among {others}"
 
 
 def _place_of(problem: Mismatch, columns: Type, schema: Type) -> Place:

@@ -1,4 +1,4 @@
-"""Among numbers, a word for "no value", such as `n/a`, is null."""
+"""Among numbers or booleans, a word for "no value", such as `n/a`, is null."""
 
 from __future__ import annotations
 
@@ -13,9 +13,14 @@ from .places import parts_of
 from .types import UNKNOWN, Type, is_number
 
 
+def has_null_words(kind: Type) -> bool:
+    """True if such a word is null in a column of this type."""
+    return is_number(kind) or types.is_boolean(kind)
+
+
 def without_null_words(value: Any, kind: Type) -> Any:
-    """Return a value of JSON with None for each such word where the type has a number."""
-    if is_number(kind) and is_null_word(value):
+    """Return a value of JSON with None for each such word where its type allows that."""
+    if has_null_words(kind) and is_null_word(value):
         is_double = types.is_floating(kind) and value in NOT_FINITE_NAMES
         return value if is_double else None
     parts = parts_of(kind)

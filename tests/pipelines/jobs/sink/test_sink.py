@@ -182,7 +182,7 @@ def test_json_gains_columns_and_keeps_its_kinds(
     ]
     admin.produce(topic, [grown, *(Record(value, key="k") for value in bad)])
     admin.delete_records({(topic, 0): 1})  # A new sample would give other types.
-    assert lake.sink(topic, "--types", "n=long,price=double") == [
+    assert lake.sink(topic, "--types", "n=long,price=double,at.x=long") == [
         {"rows": 1, "errors": 6, "offsets": {"0": 8}}
     ]
     assert lake.read().select(

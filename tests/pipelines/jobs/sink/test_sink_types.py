@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Callable
 from decimal import Decimal
 from io import BytesIO
@@ -26,6 +27,7 @@ from raftlog.pipelines.jobs.sink.stores.layout import Layout
 from raftlog.pipelines.tables.lake_partitions import parse_partitions, unfit_for_partitions
 from raftlog.pipelines.tables.scan import ROWS_MAX
 from raftlog.testing import Cluster
+from tests.in_process import run_here
 from tests.pipelines.jobs.sink.sink_runs import STORES, before_commit, follow, numbered
 from tests.pipelines.tables.lakes import Lake
 from tests.pipelines.tables.test_read import MILLIS, NOON, NOON_MS, avro_file, write
@@ -233,6 +235,67 @@ def test_a_column_that_cannot_widen_is_read_only_once(
     attempts = [str(call.args[0]) for call in spy.call_args_list]
     assert len(attempts) == len(set(attempts)) > 0
     assert (lake.column(), lake.errors.path.exists()) == ([2**60 + 1], False)
+
+
+@pytest.mark.soak_except(lake="delta")
+@pytest.mark.parametrize("keeps_all", [True, False], ids="keeps_all={}".format)
+def test_a_sink_stops_before_a_value_of_another_shape(
+    lake: Lake, topic_with: TopicWith, admin: Admin, keeps_all: bool
+) -> None:
+    columns: dict[str, list[Any]] = {
+        "text": ["", {"a": 1}],
+        "object": [{"a": 1}, "n/a"],
+        "list": [[1], 2],
+        "items": [[{"a": 1}], {"a": 1}],
+        "empty": [[], 2],
+    }
+    first = {name: each[0] for name, each in columns.items()}
+    lake.sink(topic := topic_with(json.dumps(first)))
+    schema = lake.read().schema
+    admin.produce(topic, [json.dumps({name: each[1]}) for name, each in columns.items()])
+    options: list[str] = []
+    for name in columns:
+        advice = re.findall(r"--types ('.*?'|\w+=\w+|\w+\.\w+=\w+)", lake.refusal(topic, *options))
+        assert advice[-2] == f"{name}=json"
+        options = ["--types", *shlex.split(advice[-2 if keeps_all else -1])]
+    lake.sink(topic, *options)
+    if keeps_all:
+        found = {name: list(map(json.loads, filter(None, lake.column(name)))) for name in columns}
+        assert (found, lake.errors.path.exists()) == (columns, False)
+    else:
+        assert (lake.read().schema, lake.column("text")) == (schema, ["", '{"a": 1}'])
+        assert lake.errors.column("_offset") == [2, 3, 4, 5]
+
+
+@pytest.mark.soak_except(lake="delta")
+@pytest.mark.parametrize("mode", [(), ("--upsert",)], ids=["append", "upsert"])
+def test_widened_numbers_keep_their_spelling_as_text(
+    lake: Lake, topic_with: TopicWith, admin: Admin, mode: tuple[str, ...]
+) -> None:
+    large = 2**60 + 1
+    columns = {"double": [100, 1.5, 10**15, "12B", 100], "decimal": [large, 1.5, 0, "12B", large]}
+    rows = [{name: each[at] for name, each in columns.items()} for at in range(5)]
+    records = [Record(row, key=str(at)) for at, row in enumerate(rows)]
+    lake.sink(topic := topic_with(records[0]), *mode)
+    admin.produce(topic, records[1:])
+    lake.refusal(topic, *mode)
+    lake.sink(topic, *mode, "--types", "double=string,decimal=string")
+    for name, values in columns.items():
+        assert lake.column(name) == list(map(str, values))
+
+
+@pytest.mark.parametrize("mode", [(), ("--upsert",)], ids=["append", "upsert"])
+def test_the_advice_for_a_pattern_names_the_topic(
+    topic_with: TopicWith, admin: Admin, tmp_path: Path, mode: tuple[str, ...]
+) -> None:
+    topic = topic_with(Record({"n": 1}, key="a"))
+    command = ("sink", f"{topic}*", "--delta", str(tmp_path), "--until-end", *mode)
+    run_here(*command)
+    admin.produce(topic, [Record({"n": "12B"}, key="b")])
+    notes = run_here(*command, status=1)[1]
+    assert set(re.findall(r"--types (\S+=\w+)", notes)) == {f"{topic}:n=string", f"{topic}:n=long"}
+    run_here(*command, "--types", f"{topic}:n=string")
+    assert Lake("delta", tmp_path / topic).column() == ["1", "12B"]
 
 
 @pytest.mark.soak_except(lake="iceberg")

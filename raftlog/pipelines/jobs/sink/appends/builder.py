@@ -39,6 +39,7 @@ class AppendBuilder:
             output.store,
             output.options.registry,
             output.warn,
+            option=output.options.types.option,
         )
         self._columns = ColumnChoice(
             self._reader,
@@ -119,7 +120,9 @@ class AppendBuilder:
                 self._output.store.rewrite(self._output.state(), partial(retyped_rows, in_table))
             else:
                 self.resume(layout)
-                check_partitions(layout.partition_by, self._reader.empty.schema)
+                check_partitions(
+                    layout.partition_by, self._reader.empty.schema, self._reader.option
+                )
                 self._output.store.commit(self._output.state(), self._reader.empty)
 
     # --- records ---

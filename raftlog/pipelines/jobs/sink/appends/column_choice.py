@@ -5,7 +5,7 @@ widens at any size, because its records would otherwise be left out. The sink ma
 automatically only while the table is young. After that, the user must declare the type.
 
 Only a declaration changes a column between text and numbers. Text stays text, because it holds any
-later word. The sink stops before a value that guessed numbers or booleans can't hold.
+later word. The sink stops before a value that a guessed type can't hold.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
 from raftlog.pipelines.tables.columns import ERROR, HEADERS
-from raftlog.pipelines.tables.declared import Wanted, as_option
-from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
+from raftlog.pipelines.tables.declared import Wanted
+from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of, holds
 from raftlog.pipelines.tables.formats.places import simple_types, type_at
-from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE, is_number
+from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
 
 from ..stores.layout import Layout
 from ..stores.store import Store
 from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
 from .reading import Growth, LayoutReader, RowMisfit, advice_for, several_types, wrong_guess
 from .retyping import Change, changed_partition_column, changes_between, retyped_rows
-from .widening import widenings
+from .widening import is_declared, widenings
 
 # The same number of records decides the types, whether they arrive at once or one by one.
 YOUNG_ROWS_MAX: Final = SAMPLE_DEFAULT
@@ -140,12 +140,23 @@ class ColumnChoice:
             cause = "its schema has a type that the table's column can't hold"
             return Conflict(row, f"{cause}: {rows[ERROR][row].as_py()}")
         layout = self._reader.layout
-        kind = type_at(layout.values.type, misfit.place)
-        is_guessed = part == "value" and not layout.values.has_schemas
-        if not is_guessed or not (is_number(kind) or kind == pa.bool_()):
+        fields = layout.values
+        place = misfit.place
+        kind = type_at(fields.type, place)
+        if part != "value" or fields.has_schemas or fields.is_whole or kind in (UNKNOWN, JSON):
             return None
-        text = JSON if misfit.needed == JSON else pa.string()
-        return Conflict(row, wrong_guess(layout, misfit.place, guessed=kind, text=text))
+        # A declared part also declares that there is an object or a list around it.
+        if is_declared(fields, place[:-1], place[-1]):
+            return None
+        if not holds(pa.string(), misfit.value):  # Then no type holds it.
+            return None
+        for_all = JSON if misfit.needed == JSON else pa.string()
+        # No declared type is an object with fields, so declare one part, if possible with a column.
+        inner = min(simple_types(kind, place), key=lambda each: each[1] == UNKNOWN)
+        cause = wrong_guess(
+            layout, self._reader.option, place, for_all=for_all, as_before=declaration_of(*inner)
+        )
+        return Conflict(row, cause)
 
     def _layout_with_fields(self, raw: pa.RecordBatch) -> Layout | None:
         """Return a layout with fields for a young table of text or bytes, or None for no change.
@@ -285,15 +296,16 @@ class ColumnChoice:
         if layout == before and self._store.state is not None:
             return
         self._change(layout)
+        option = self._reader.option
         for place, kind in simple_types(layout.values.type):
             old = type_at(before.values.type, place)
             usual = self._reader.usual_types.get(place)
             if kind == JSON != old and usual is not None and place not in layout.values.declared:
-                fix = as_option(declaration_of(place, usual))
+                fix = option(declaration_of(place, usual))
                 self._warn(several_types(self._store.place, text_of_place(place), "JSON", fix))
             if kind == MIXED != old:
-                fix = advice_for(layout, declaration_of(place, JSON))
-                for_numbers = advice_for(layout, declaration_of(place, pa.float64()))
+                fix = advice_for(layout, option, declaration_of(place, JSON))
+                for_numbers = advice_for(layout, option, declaration_of(place, pa.float64()))
                 self._warn(
                     f"{self._store.place}: {text_of_place(place)} has strings, so its other "
                     f"values are stored as text; choose a type, as with {fix}; "

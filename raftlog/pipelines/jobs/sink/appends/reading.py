@@ -18,12 +18,12 @@ from raftlog.clients.records.schemas.registry import SchemaRegistry
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
 from raftlog.pipelines.tables.client import NO_REGISTRY, TableClient
 from raftlog.pipelines.tables.columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE
-from raftlog.pipelines.tables.declared import Declared, Wanted, as_option, option_for_keys
+from raftlog.pipelines.tables.declared import Declared, Wanted, option_for_keys
 from raftlog.pipelines.tables.decoding import Decoder, null_word_warner
 from raftlog.pipelines.tables.formats.evolution import Renaming
 from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
 from raftlog.pipelines.tables.formats.places import covers, type_at
-from raftlog.pipelines.tables.formats.types import UNKNOWN, Type
+from raftlog.pipelines.tables.formats.types import JSON, UNKNOWN, Type
 from raftlog.pipelines.tables.lake_partitions import unfit_for_partitions
 from raftlog.pipelines.tables.misspellings import misspellings
 from raftlog.pipelines.tables.origin import Origin, binary_format
@@ -68,7 +68,11 @@ class LayoutReader:
         store: Store,
         registry_url: str | None,
         warn: Callable[[str], None],
+        *,
+        option: Callable[[str], str],
     ) -> None:
+        """`option` formats a declaration as the user would write it."""
+        self.option = option
         self._client = client
         self._topic = topic
         self._store = store
@@ -117,7 +121,7 @@ class LayoutReader:
             binary_format(fields.schema),
         )
         # The advice is cached, because it is needed for each bad record.
-        advice = lru_cache(partial(advice_for, self.layout))
+        advice = lru_cache(partial(advice_for, self.layout, self.option))
         option = advice if part == "value" else option_for_keys(advice)
         return Decoder(
             origin,
@@ -313,27 +317,36 @@ def several_types(table: str, field: str, stored_as: str, fix: str) -> str:
     )
 
 
-def wrong_guess(layout: Layout, place: Place, *, guessed: Type, text: Type) -> str:
-    """Return why a sink stops at a value that a guessed type can't hold, and how to continue."""
-    as_text = advice_for(layout, declaration_of(place, text))
-    as_before = as_option(declaration_of(place, guessed))
-    return (
+def wrong_guess(
+    layout: Layout, option: Callable[[str], str], place: Place, *, for_all: Type, as_before: str
+) -> str:
+    """Return why a sink stops at a value that a guessed type can't hold, and how to continue.
+
+    The type `for_all` holds all values. The declaration `as_before` keeps the column as it is.
+    """
+    declaration = declaration_of(place, for_all)
+    cause = (
         f"its value of {text_of_place(place)} does not fit the type that was guessed from "
-        f"earlier ones. To keep all values as text: {as_text}. "
-        f"To keep the type, and make such records bad: {as_before}"
+        f"earlier ones. To keep all values as {'JSON' if for_all == JSON else 'text'}: "
+        f"{advice_for(layout, option, declaration)}"
     )
+    if as_before == declaration:
+        return cause
+    is_text = as_before == declaration_of(place, pa.string())  # Declared text takes any value.
+    effect = "store such values as text" if is_text else "make such records bad"
+    return f"{cause}. To keep the type, and {effect}: {option(as_before)}"
 
 
-def advice_for(layout: Layout, declaration: str) -> str:
+def advice_for(layout: Layout, option: Callable[[str], str], declaration: str) -> str:
     """Return the option for a declaration, with a note if only a new table could take it."""
-    option = as_option(declaration)
+    advice = option(declaration)
     if not layout.partition_by:
-        return option
+        return advice
     with suppress(InvalidArgument):
         declared = Wanted(parse_declaration([declaration])).resolve(lambda: None)
         if (column := changed_partition_column(layout, layout.declaring(declared))) is not None:
-            return f"the table is partitioned by {column}, so only a new table with {option}"
-    return option
+            return f"the table is partitioned by {column}, so only a new table with {advice}"
+    return advice
 
 
 def _for_table(rows: pa.RecordBatch) -> pa.RecordBatch:

@@ -20,7 +20,7 @@ from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.kinds import BIGINT, TIMESTAMPTZ, parts_of
 from raftlog.pipelines.tables.changes.layout import UNAVAILABLE, Column
 from raftlog.pipelines.tables.columns import PARTITION
-from raftlog.pipelines.tables.formats.types import is_number
+from raftlog.pipelines.tables.formats.null_words import has_null_words
 
 from ..upserts.migrations import Migration
 from .constraints import has_cascades
@@ -181,7 +181,7 @@ class Columns:
         name = quote(column.name)
         wanted = sql_type(column.kind)
         text = f"{name}::text"
-        if actual == "text" and is_number(arrow_type(column.kind)):
+        if actual == "text" and has_null_words(arrow_type(column.kind)):
             text = _without_null_words(name, keeps_nan=column.kind != BIGINT)
         value = f"{text}::{wanted}"
         base, sizes, _ = parts_of(column.kind)

@@ -22,7 +22,8 @@ from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.capture.connections import reason_of
 from raftlog.pipelines.tables.changes.change import NO_HORIZON, Change, Refusal, RowId
-from raftlog.pipelines.tables.changes.layout import UNAVAILABLE
+from raftlog.pipelines.tables.changes.kinds import NUMBER, NUMERIC
+from raftlog.pipelines.tables.changes.layout import UNAVAILABLE, Column
 from raftlog.pipelines.tables.columns import KEY, PARTITION
 
 from ..stores.store import Overtaken, RowsRefused
@@ -150,6 +151,9 @@ class PostgresTable(ChangeTable):
         query = f"SELECT 1 FROM {self.store.sql_name} WHERE num_nonnulls({quote(name)}) = 1"
         with self.store.transaction():
             return bool(self.store.database.run(f"{query} LIMIT 1"))
+
+    def type_name_of(self, column: Column) -> str:
+        return NUMERIC if column.kind == NUMBER else super().type_name_of(column)
 
     def commit_layout(self, migration: Migration) -> None:
         self.store.write(self._output.state(), partial(self._alter, migration))

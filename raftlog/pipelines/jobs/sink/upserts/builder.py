@@ -16,15 +16,15 @@ import pyarrow as pa
 
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import Definition
+from raftlog.clients.records.schemas.declared_types import text_of_place
 from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
 from raftlog.pipelines.tables.changes.keyless import KeylessRows
-from raftlog.pipelines.tables.changes.kinds import BIGINT, NUMBER, TEXT
+from raftlog.pipelines.tables.changes.kinds import BIGINT, JSONB, NUMBER, TEXT
 from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column, declared_kinds, is_of_kind
 from raftlog.pipelines.tables.changes.null_word_rows import UndecidedColumns, clear_null_words
 from raftlog.pipelines.tables.changes.parsing import horizon_after, obstacle, warn_of_deleted_start
 from raftlog.pipelines.tables.columns import ERROR, KEY, OFFSET, PARTITION
-from raftlog.pipelines.tables.declared import as_option
 from raftlog.pipelines.tables.decoding import null_word_warner
 from raftlog.pipelines.tables.formats.json_values import surely_fit
 from raftlog.pipelines.tables.formats.misfits import declaration_of
@@ -79,6 +79,7 @@ class ChangeBuilder:
         self.table = table
         self._parser = table.parser
         self.declared = declared_kinds(output.options.types)
+        self._option = output.options.types.option
         # Types are declared once. Otherwise, two sinks could undo each other's changes for ever.
         self.is_declared = False
         self.definition: Definition | None = None  # Only for upserts of a captured table.
@@ -160,7 +161,7 @@ class ChangeBuilder:
     def _warn_of_mixed(self, column: Column) -> None:
         if column.field not in self.declared:
             self._mixed_fields.add(column.field)
-            fix = as_option(declaration_of((column.field,), arrow_type(column.kind)))
+            fix = self._option(declaration_of((column.field,), arrow_type(column.kind)))
             self._output.warn_once(
                 several_types(self._output.store.place, column.field, "text", fix)
             )
@@ -201,7 +202,7 @@ class ChangeBuilder:
                 self._output.warn_once(
                     f"{self._output.store.place}: the column {column.name} is text, "
                     "so its numbers are stored as text; for numbers among words such as 'n/a', "
-                    f"continue with {as_option(declaration_of((column.field,), pa.float64()))}"
+                    f"continue with {self._option(declaration_of((column.field,), pa.float64()))}"
                 )
 
     def grown(self, changes: list[Change]) -> ChangeLayout:
@@ -334,12 +335,21 @@ class ChangeBuilder:
                 for field, _, kind, _, _ in columns
                 if kind in CHECKED_TYPES and not is_of_kind(change.row.get(field), kind)
             }
+        misfits |= {
+            field
+            for field, _, kind, _, _ in columns
+            if kind == JSONB and change.form.kinds.get(field) == TEXT
+        }
         wrong = misfits.intersection(change.form.guessed)
         for column in columns:
             if column.field in wrong and column.kind != TEXT and not column.is_declared:
-                kind = arrow_type(column.arrow_kind)
+                place = (column.field,)
                 return wrong_guess(
-                    self._output.layout, (column.field,), guessed=kind, text=pa.string()
+                    self._output.layout,
+                    self._option,
+                    place,
+                    for_all=JSON if column.kind == JSONB else pa.string(),
+                    as_before=f"{text_of_place(place)}={self.table.type_name_of(column)}",
                 )
         return None
 

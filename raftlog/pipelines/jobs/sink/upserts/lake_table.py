@@ -25,10 +25,12 @@ from raftlog.pipelines.tables.changes.arrow_rows import (
     arrow_type,
     changes_of,
     convert_rows,
+    number_texts,
     retyped,
     table_of,
 )
 from raftlog.pipelines.tables.changes.change import DELETE, Change, RowId, completed
+from raftlog.pipelines.tables.changes.kinds import NUMBER, NUMERIC, TEXT
 from raftlog.pipelines.tables.changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from raftlog.pipelines.tables.changes.open_decimals import (
     holds,
@@ -73,7 +75,8 @@ class LakeTable(ChangeTable):
         with_rows = [each for each in changes if each.error is None and each.op != DELETE]
         if self._output.layout.may_widen:
             adopt(self._with_wider_decimals(with_rows, stage))
-        for change, reason in convert_rows(with_rows, self._output.changes_layout):
+        option = self._output.options.types.option
+        for change, reason in convert_rows(with_rows, self._output.changes_layout, option):
             change.error = reason
 
     def with_exact_numbers(
@@ -182,7 +185,8 @@ class LakeTable(ChangeTable):
         gone += [new for old, new in names.items() if old in rows.schema.names and new not in names]
         rows = rows.select([name for name in rows.schema.names if name not in gone])
         rows = rows.rename_columns([names.get(name, name) for name in rows.schema.names])
-        for _, column in migration.retyped:
+        option = self._output.options.types.option
+        for old_column, column in migration.retyped:
             name = name_of(column.name)
             if name in rows.schema.names and rows[name].type != arrow_type(column.arrow_kind):
                 index = rows.schema.get_field_index(name)
@@ -191,7 +195,9 @@ class LakeTable(ChangeTable):
                     kind = pa.list_(arrow_type(column.arrow_kind))
                     texts = without_null_words(values.to_pylist(), kind)
                     values = pa.chunked_array([texts], pa.string())
-                rows = rows.set_column(index, name, retyped(values, column))
+                elif old_column.kind in (NUMBER, NUMERIC) and column.kind == TEXT:
+                    values = number_texts(values)
+                rows = rows.set_column(index, name, retyped(values, column, option))
         return rows
 
     # --- collecting a backlog ---

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Protocol
 import pyarrow as pa
 
 from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.change import (
     Change,
     Refusal,
@@ -16,10 +17,12 @@ from raftlog.pipelines.tables.changes.change import (
     split_key_warning,
     unavailable_warning,
 )
-from raftlog.pipelines.tables.changes.kinds import BIGINT, NUMBER
-from raftlog.pipelines.tables.changes.layout import ChangeLayout, Naming
+from raftlog.pipelines.tables.changes.kinds import BIGINT, JSONB, NUMBER
+from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column, Naming
 from raftlog.pipelines.tables.changes.open_decimals import too_narrow
 from raftlog.pipelines.tables.changes.parsing import ChangeParser
+from raftlog.pipelines.tables.formats.misfits import name_of
+from raftlog.pipelines.tables.formats.types import JSON
 
 from ..output import Output
 from ..stores.store import State
@@ -98,6 +101,10 @@ class ChangeTable(ABC):
         longs = tuple(column for column in layout.columns if column.kind == BIGINT)
         narrow = too_narrow(layout._replace(columns=longs), changes)
         return layout.replacing({column: column._replace(kind=NUMBER) for column in narrow})
+
+    def type_name_of(self, column: Column) -> str:
+        """Return the type for --types that keeps a guessed column as it is."""
+        return name_of(JSON if column.kind == JSONB else arrow_type(column.arrow_kind))
 
     def has_column(self, name: str) -> bool:
         return bool(self.existing([name]))

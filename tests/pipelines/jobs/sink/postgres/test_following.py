@@ -155,6 +155,38 @@ def test_a_sink_stops_before_a_word_among_guessed_numbers(
     assert table.follow(options=options[advice]).values() == kept
 
 
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
+@pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
+def test_the_advice_that_keeps_the_type_keeps_exact_numbers(
+    table: Table, mode: tuple[str, ...]
+) -> None:
+    table.mode = mode
+    numbers = [2**53 + 1, 9.99, "x", 1e-30]
+    records = [Record({"id": at, "n": n}, key=str(at), partition=0) for at, n in enumerate(numbers)]
+    table.follow(*records[:2]).follow(*records[2:], status=1)
+    table.follow(options=re.findall(r"--types\s+n=\w+", table.notes)[-1])
+    found = {at: str(n) for at, n in table.values().items() if n is not None}
+    assert found == {0: "9007199254740993", 1: "9.99", 3: "1E-30"}
+
+
+@only_sinks
+def test_a_sink_stops_before_a_word_among_guessed_objects(table: Table) -> None:
+    table.follow(Record({"id": 0, "n": {"a": 1}}, key="0"))
+    table.follow(Record({"id": 1, "n": "n/a"}, key="1"), status=1)
+    (advice,) = set(re.findall(r"--types\s+n=\w+", table.notes))
+    assert table.follow(options=advice).values()[1] in ("n/a", '"n/a"')
+
+
+@only_sinks
+@pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
+def test_words_for_no_value_are_null_among_booleans(table: Table, mode: tuple[str, ...]) -> None:
+    table.mode = mode
+    values = [True, "", "n/a", False]
+    first, *others = (Record({"id": at, "n": n}, key=str(at)) for at, n in enumerate(values))
+    assert table.follow(first).follow(*others).values() == {0: True, 1: None, 2: None, 3: False}
+    assert "null among booleans" in table.notes
+
+
 @only_sinks
 @pytest.mark.parametrize("is_upsert", [True, False], ids=["upsert", "append"])
 @pytest.mark.parametrize("flushes", [[[1], [2]], [[1, 2]]], ids=["apart", "together"])
