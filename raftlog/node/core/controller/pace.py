@@ -41,6 +41,7 @@ LIGHT_LOAD_BYTES_PER_S: Final = 4_000_000
 # Writes can be slow with much less, if they fill a narrow link.
 TINY_LOAD_BYTES_PER_S: Final = 250_000
 TRIAL_MS: Final = 15_000  # Clients find the next leader, and its waits show whether they are slow.
+LONG_WAIT_MS: Final = 1000  # A stall or a late write does not raise a mean wait so far.
 # After a move, the former leader's pairs look quick while a quarter of their load still counts.
 TRIED_LOAD_FACTOR: Final = 1.5
 PROBATION_MS: Final = 30_000
@@ -145,7 +146,7 @@ class Pace:
             self._trial = None
         elif is_due:
             # On a very narrow link, the waits are so long that too few end to count as slow.
-            if evidence.longest_wait_without_ms(trial.demoted) > max(limit_ms, SLOW_MS):
+            if evidence.longest_wait_without_ms(trial.demoted) > max(limit_ms, LONG_WAIT_MS):
                 trial.has_failed = True
                 trial.ends_ms = now_ms + MEMORY_MS
             elif trial.is_about(quick_load) or trial.demoted.isdisjoint(demoted):

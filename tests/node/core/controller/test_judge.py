@@ -443,6 +443,22 @@ def test_a_move_has_not_helped_if_the_waits_are_too_long_to_count_as_slow(wait_m
     assert cluster.leaders == [1, 2, 1]
 
 
+def test_one_late_write_after_a_move_does_not_protect_the_slow_leader():
+    cluster = BusyCluster(load_bytes=20_000)
+    cluster.run(12)
+    cluster.set(1, read_ms=300)
+    assert cluster.run(7) == "2:23"
+    cluster.load_bytes = 14_000
+    cluster.run(8)
+    quiet = Route(2, directory(3, 1), directory(2, 1))
+    cluster._waits[3].note(quiet, wait_ms=150, now_ms=cluster.now_ms)
+    cluster.set(1, read_ms=0)
+    assert cluster.run(60) == "1:123"
+    cluster.set(1, read_ms=300)
+    cluster.run(7)
+    assert cluster.leaders == [1, 2, 1, 2]
+
+
 def test_equally_slow_reads_cost_only_one_move():
     cluster = BusyCluster()
     cluster.set(1, 2, 3, read_ms=300)
