@@ -43,9 +43,10 @@ class EpochCache:
         """Record that `epoch` begins at `start_offset`, and remove entries that contradict it."""
         assert epoch >= 0
         assert start_offset >= 0
-        if self._epochs and self._epochs[-1] == epoch and self._starts[-1] <= start_offset:
+        self.truncate_from_end(start_offset)
+        if self._epochs and self._epochs[-1] == epoch:
             return
-        while self._epochs and (self._epochs[-1] >= epoch or self._starts[-1] >= start_offset):
+        while self._epochs and self._epochs[-1] >= epoch:
             self._epochs.pop()
             self._starts.pop()
         self._epochs.append(epoch)

@@ -111,3 +111,12 @@ def test_entries_grow_and_ends_follow_from_them(
     assert cache.epoch_at(offset) == next(
         (epoch for epoch, start in reversed(entries) if start <= offset), -1
     )
+
+
+def test_an_epoch_that_continues_after_an_empty_one_keeps_its_start() -> None:
+    """Up to 0.8.0, the checkpoint could keep such an empty epoch."""
+    epochs = EpochCache()
+    epochs.assign(2, 0)
+    epochs.assign(3, 100)
+    epochs.assign(2, 100)
+    assert epochs.entries() == [(2, 0)]
