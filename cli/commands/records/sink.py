@@ -177,21 +177,22 @@ def sink(
         name = name or job_name_of(destination)
 
     # This imports Arrow, which the process that only starts jobs should not load.
-    def options_of(topic: str) -> Options:
+    def options_of(topic: str, *, is_job: bool = False) -> Options:
         from raftlog.pipelines.jobs.sink.options import Options
         from raftlog.pipelines.jobs.sink.patterns.pattern_sink import THREAD_COUNT
-        from raftlog.pipelines.tables.declared import Wanted, as_option, as_option_for_topic
+        from raftlog.pipelines.tables.declared import Wanted, as_job_key, as_option
         from raftlog.pipelines.tables.lake_partitions import parse_partitions
 
         declaration = parse_declaration(_types_of(topic, types or (), pattern=pattern))
-        option = as_option if pattern is None else partial(as_option_for_topic, topic)
+        option = as_job_key if is_job else as_option
+        prefix = "" if pattern is None else f"{topic}:"
         return Options(
             until_end=until_end or repair,
             interval_s=interval_s,
             group=group,
             registry=registry,
             accepts_loss=accept_loss,
-            types=Wanted(declaration, option),
+            types=Wanted(declaration, lambda each: option(prefix + each)),
             partition_by=parse_partitions(partition_by or ()),
             stops_at_bad=stop_at_bad,
             repairs=repair,
@@ -203,7 +204,8 @@ def sink(
     opened = _opened if pattern is None else _opened_pattern
 
     def options_with(decisions: Decisions) -> Callable[[str], Options]:
-        return lambda topic: replace(options_of(topic), decisions=decisions)
+        is_job = decisions.job is not None
+        return lambda topic: replace(options_of(topic, is_job=is_job), decisions=decisions)
 
     return Task(
         session,

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import pyarrow as pa
 from pyarrow import types
 
+from raftlog.base.text import exact_json
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.formats.problems import Mismatch
@@ -61,6 +62,11 @@ def as_option(declaration: str) -> str:
 def as_option_for_topic(topic: str, declaration: str) -> str:
     """Return the option for a command that reads several topics."""
     return as_option(f"{topic}:{declaration}")
+
+
+def as_job_key(declaration: str) -> str:
+    text = exact_json.dumps(declaration).decode()  # This is a string of TOML, too.
+    return f"{text} in `types` of the job's file, and `raftlog jobs reload`"
 
 
 def as_argument(declaration: str) -> str:

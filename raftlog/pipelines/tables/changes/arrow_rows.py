@@ -25,7 +25,7 @@ from raftlog.clients.records.schemas.declared_types import text_of_place
 
 from ..columns import KEY, OFFSET, PARTITION, TIMESTAMP, TIMESTAMP_TYPE
 from ..declared import as_option
-from ..formats.simple_values import INT64, exact_double, fitting, unpadded
+from ..formats.simple_values import INT64, exact_double, fitting
 from ..formats.types import DECIMAL_DIGITS_MAX, Type
 from ..table import NO_TIME
 from . import kinds
@@ -273,18 +273,11 @@ def retyped(
     return pa.array(found, arrow_type(column.arrow_kind))
 
 
-def number_texts(numbers: pa.ChunkedArray) -> pa.ChunkedArray:
-    """Return guessed doubles or decimals as text, without the zeros that their type has added."""
-    values = map(_as_json_value, numbers.to_pylist())
-    texts = [None if value is None else unpadded(text_of(value)) for value in values]
-    return pa.chunked_array([texts], pa.string())
-
-
 def _without_padding(value: Any) -> Any:
     """Remove the zeros that the scale of a decimal type has added."""
     if type(value) is list:
         return list(map(_without_padding, value))
-    return unpadded(value) if type(value) is str else value
+    return value.rstrip("0").removesuffix(".") if type(value) is str and "." in value else value
 
 
 def _as_json_value(value: Any) -> Any:

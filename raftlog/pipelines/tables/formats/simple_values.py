@@ -42,8 +42,6 @@ TIME: Final = re.compile(rf"({DATE.pattern}[Tt ]{CLOCK}){FRACTION}([Zz]|[+-][0-9
 DURATION: Final = re.compile(r"-?[0-9]{1,12}(?:\.[0-9]{1,9})?s")
 # A string with leading zeros is a code, not a number.
 PLAIN_NUMBER: Final = re.compile(r"[+-]?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
-# How a double prints an integer with 17 to 21 digits.
-WHOLE_WITH_EXPONENT: Final = re.compile(r"-?[0-9](\.[0-9]+)?e\+?(1[6-9]|20)")
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 INT64: Final = integers_of(pa.int64())
 DOUBLE_WHOLE_MAX: Final = 2**53
@@ -117,14 +115,6 @@ def as_text(value: Any) -> bytes:
     if type(value) is Raw:
         return bytes(value)
     return utf_8_of(value) if isinstance(value, str) else as_json(value)
-
-
-def unpadded(number: str) -> str:
-    """Return the text of a double or a decimal without what its type has added: 101.0 is 101."""
-    if WHOLE_WITH_EXPONENT.fullmatch(number):
-        return f"{Decimal(number):f}"
-    has_fraction = "." in number and "e" not in number.lower()
-    return number.rstrip("0").removesuffix(".") if has_fraction else number
 
 
 def fitting(number: Decimal, kind: Type) -> Decimal:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import tomllib
 from collections.abc import Callable
 from decimal import Decimal
 from io import BytesIO
@@ -24,6 +25,7 @@ from raftlog.pipelines.jobs.sink.appends import column_choice
 from raftlog.pipelines.jobs.sink.appends.builder import AppendBuilder
 from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore
 from raftlog.pipelines.jobs.sink.stores.layout import Layout
+from raftlog.pipelines.tables.declared import as_job_key
 from raftlog.pipelines.tables.lake_partitions import parse_partitions, unfit_for_partitions
 from raftlog.pipelines.tables.scan import ROWS_MAX
 from raftlog.testing import Cluster
@@ -269,19 +271,16 @@ def test_a_sink_stops_before_a_value_of_another_shape(
 
 @pytest.mark.soak_except(lake="delta")
 @pytest.mark.parametrize("mode", [(), ("--upsert",)], ids=["append", "upsert"])
-def test_widened_numbers_keep_their_spelling_as_text(
+def test_doubles_keep_their_fraction_as_text(
     lake: Lake, topic_with: TopicWith, admin: Admin, mode: tuple[str, ...]
 ) -> None:
-    large = 2**60 + 1
-    columns = {"double": [100, 1.5, 10**15, "12B", 100], "decimal": [large, 1.5, 0, "12B", large]}
-    rows = [{name: each[at] for name, each in columns.items()} for at in range(5)]
-    records = [Record(row, key=str(at)) for at, row in enumerate(rows)]
+    values = [2.0, 2.1, "2.1-beta", 2.0]
+    records = [Record({"n": value}, key=str(at)) for at, value in enumerate(values)]
     lake.sink(topic := topic_with(records[0]), *mode)
     admin.produce(topic, records[1:])
     lake.refusal(topic, *mode)
-    lake.sink(topic, *mode, "--types", "double=string,decimal=string")
-    for name, values in columns.items():
-        assert lake.column(name) == list(map(str, values))
+    lake.sink(topic, *mode, "--types", "n=string")
+    assert lake.column() == list(map(str, values))
 
 
 @pytest.mark.parametrize("mode", [(), ("--upsert",)], ids=["append", "upsert"])
@@ -861,3 +860,10 @@ def test_small_files_are_merged_in_their_partitions(
         2,
         4,
     )
+
+
+def test_the_advice_for_a_job_is_a_value_of_its_file() -> None:
+    declaration = '"größe.cm"=json'
+    value, _, rest = as_job_key(declaration).partition(" in ")
+    assert tomllib.loads(f"types = {value}") == {"types": declaration}
+    assert "--types" not in rest

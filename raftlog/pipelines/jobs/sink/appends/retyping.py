@@ -7,32 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
-from msgspec import Raw
 from pyarrow import types
 
 from raftlog.base.text import exact_json
 from raftlog.clients.records.formats.problems import Mismatch
-from raftlog.clients.records.schemas.declared_types import ITEM
 from raftlog.pipelines.tables.columns import KEY, OF_RECORD, distinct
 from raftlog.pipelines.tables.formats.json_values import json_shape
 from raftlog.pipelines.tables.formats.misfits import name_of
 from raftlog.pipelines.tables.formats.null_words import without_null_words
 from raftlog.pipelines.tables.formats.places import parts_of, with_simple_types
 from raftlog.pipelines.tables.formats.shapes import converter
-from raftlog.pipelines.tables.formats.simple_values import unpadded
-from raftlog.pipelines.tables.formats.types import (
-    DECIMAL_DIGITS_MAX,
-    JSON,
-    MIXED,
-    UNKNOWN,
-    Type,
-    is_number,
-    stored,
-)
+from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, Type, is_number, stored
 from raftlog.pipelines.tables.rows import json_values
 
 from ..stores.layout import Layout, column_of, column_type
@@ -45,7 +34,6 @@ class Change(NamedTuple):
     name: str
     old: Type
     new: Type
-    has_schemas: bool = False  # True if a schema, and not a guess, may have given the old type.
 
     def __str__(self) -> str:
         if self.name != self.old_name:
@@ -74,12 +62,11 @@ def changes_between(old: Layout, new: Layout) -> list[Change]:
     names = [distinct(each.values.type.names, reserved=OF_RECORD) for each in (old, new)]
     pairs = zip(*names, old.values.type, new.values.type, strict=False)
     changes = [
-        Change(old_name, name, before.type, after.type, old.values.has_schemas)
-        for old_name, name, before, after in pairs
+        Change(old_name, name, before.type, after.type) for old_name, name, before, after in pairs
     ]
     # An UNKNOWN field has no column yet.
     changes = [change for change in changes if change.old != UNKNOWN]
-    changes.append(Change(KEY, KEY, old.key_type, new.key_type, old.keys.has_schemas))
+    changes.append(Change(KEY, KEY, old.key_type, new.key_type))
     return [
         change
         for change in changes
@@ -94,7 +81,7 @@ def _differs(old: Type, new: Type) -> bool:
     if _is_same_container(old, new):
         return any(
             old_name != name or _differs(before, after)
-            for old_name, name, before, after, _ in _parts(old, new)
+            for old_name, name, before, after in _parts(old, new)
         )
     if old == UNKNOWN:
         return bool(column_type(new) != column_type(old))
@@ -123,7 +110,7 @@ def retyped_rows(changes: Sequence[Change], rows: pa.Table) -> pa.Table:
     for change in changes:
         if change.old_name in rows.schema.names:
             try:
-                column = _retyped(rows[change.old_name].combine_chunks(), change)
+                column = _retyped(rows[change.old_name].combine_chunks(), change.old, change.new)
             except (ValueError, OverflowError) as problem:
                 raise ValueError(
                     f"the column {change.old_name} can't become {name_of(change.new)}, "
@@ -135,32 +122,30 @@ def retyped_rows(changes: Sequence[Change], rows: pa.Table) -> pa.Table:
     return rows
 
 
-def _retyped(array: pa.Array, change: Change) -> pa.Array:
-    old, new = change.old, change.new
+def _retyped(array: pa.Array, old: Type, new: Type) -> pa.Array:
     if not _differs(old, new):
         return array
     if types.is_list(new) and not types.is_list(old) and old not in (JSON, UNKNOWN):
         # Each value becomes a list with one item, as when Protobuf makes a field repeated.
         offsets = pa.array(np.concatenate(([0], np.cumsum(array.is_valid()))), pa.int32())
-        items = _retyped(array.drop_null(), change._replace(new=new.value_type))
+        items = _retyped(array.drop_null(), old, new.value_type)
         return pa.ListArray.from_arrays(offsets, items, mask=array.is_null())
     if not _is_same_container(old, new):
-        return _converted(array, old, new, has_schemas=change.has_schemas)
+        return _converted(array, old, new)
     if types.is_struct(old):
         fields = pa.table(array.flatten(), array.type.names)
-        parts = [part._replace(has_schemas=change.has_schemas) for part in _parts(old, new)]
-        fields = retyped_rows(parts, fields)
+        fields = retyped_rows(list(_parts(old, new)), fields)
         columns = [column.combine_chunks() for column in fields.columns]
         return pa.StructArray.from_arrays(columns, fields.schema.names, mask=array.is_null())
     array = pa.concat_arrays([array])  # Arrow takes no mask for a slice.
     if types.is_map(old):
-        items = _retyped(array.items, change._replace(old=old.item_type, new=new.item_type))
+        items = _retyped(array.items, old.item_type, new.item_type)
         return pa.MapArray.from_arrays(array.offsets, array.keys, items, mask=array.is_null())
-    items = _retyped(array.values, change._replace(old=old.value_type, new=new.value_type))
+    items = _retyped(array.values, old.value_type, new.value_type)
     return pa.ListArray.from_arrays(array.offsets, items, mask=array.is_null())
 
 
-def _converted(array: pa.Array, old: Type, new: Type, *, has_schemas: bool) -> pa.Array:
+def _converted(array: pa.Array, old: Type, new: Type) -> pa.Array:
     """Convert the values as if they were JSON in records, and the type were declared."""
     if old == pa.int64() and new == pa.float64():
         # Large tables mostly need this change. The cast refuses integers above 2**53.
@@ -177,25 +162,8 @@ def _converted(array: pa.Array, old: Type, new: Type, *, has_schemas: bool) -> p
     json_type = pa.string() if new in (pa.string(), MIXED) else UNKNOWN
     values = exact_json.loads(exact_json.dumps(json_values(array, json_type)))
     values = without_null_words(values, pa.list_(new))
-    if new in (pa.string(), MIXED, JSON) and not has_schemas:
-        values = _without_padding(values, pa.list_(old))
     try:
         converted = [None if value is None else convert(value) for value in values]
     except Mismatch as problem:
         raise ValueError(str(problem)) from None
     return column_of(pa.array(converted, stored(new)))
-
-
-def _without_padding(value: Any, kind: Type) -> Any:
-    """Spell the numbers in a value of JSON as records do, and not as a wider column does."""
-    # A guessed decimal has the most digits. The scale of another one was chosen, as for money.
-    is_wide = types.is_decimal(kind) and kind.precision == DECIMAL_DIGITS_MAX
-    if type(value) is Raw and (is_wide or types.is_floating(kind)):
-        return Raw(unpadded(bytes(value).decode()).encode())
-    parts = parts_of(kind)
-    item = parts.get(ITEM, UNKNOWN)
-    if parts and type(value) is list:
-        return [_without_padding(each, item) for each in value]
-    if parts and type(value) is dict:
-        return {name: _without_padding(each, parts.get(name, item)) for name, each in value.items()}
-    return value

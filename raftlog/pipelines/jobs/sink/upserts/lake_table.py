@@ -25,12 +25,10 @@ from raftlog.pipelines.tables.changes.arrow_rows import (
     arrow_type,
     changes_of,
     convert_rows,
-    number_texts,
     retyped,
     table_of,
 )
 from raftlog.pipelines.tables.changes.change import DELETE, Change, RowId, completed
-from raftlog.pipelines.tables.changes.kinds import NUMBER, NUMERIC, TEXT
 from raftlog.pipelines.tables.changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from raftlog.pipelines.tables.changes.open_decimals import (
     holds,
@@ -186,7 +184,7 @@ class LakeTable(ChangeTable):
         rows = rows.select([name for name in rows.schema.names if name not in gone])
         rows = rows.rename_columns([names.get(name, name) for name in rows.schema.names])
         option = self._output.options.types.option
-        for old_column, column in migration.retyped:
+        for _, column in migration.retyped:
             name = name_of(column.name)
             if name in rows.schema.names and rows[name].type != arrow_type(column.arrow_kind):
                 index = rows.schema.get_field_index(name)
@@ -195,8 +193,6 @@ class LakeTable(ChangeTable):
                     kind = pa.list_(arrow_type(column.arrow_kind))
                     texts = without_null_words(values.to_pylist(), kind)
                     values = pa.chunked_array([texts], pa.string())
-                elif old_column.kind in (NUMBER, NUMERIC) and column.kind == TEXT:
-                    values = number_texts(values)
                 rows = rows.set_column(index, name, retyped(values, column, option))
         return rows
 
