@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, Final
 
 from raftlog.base.environment import Buffer, ListeningSocket, Network
@@ -66,9 +67,11 @@ class Link:
             socket.close(self._descriptor)
             self._descriptor = None
         elif not transport.is_closing():
-            transport.writelines(self._unsent)
-            if self._is_reading:
-                transport.resume_reading()
+            # uvloop raises this if an error has closed the socket, and it has not said so yet.
+            with suppress(RuntimeError):
+                transport.writelines(self._unsent)
+                if self._is_reading:
+                    transport.resume_reading()
         self._unsent.clear()
 
     def get_write_buffer_size(self) -> int:
