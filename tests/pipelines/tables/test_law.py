@@ -202,7 +202,7 @@ def is_same_object(cell: pa.Scalar, shown: Any, dialect: str) -> bool:
         return is_complete and all(
             is_same(cell[name], shown.get(name), dialect) for name in cell.type.names
         )
-    except TypeError, ValueError, ArithmeticError, AttributeError:
+    except TypeError, ValueError, ArithmeticError, AttributeError, KeyError:
         # It is the wrapper of a union.
         return False
 
