@@ -23,7 +23,7 @@ ALL_CODES: Final = 2**32  # With this many partitions, the partition of a key is
 class WouldSplitKey(ClientError):
     """A key would get another partition than its earlier records. Trying again does not help."""
 
-    position = 0  # Of the first such record among those that were checked.
+    position = 0  # The index of the first refused record in the checked records.
 
 
 class TopicPartitioner(NamedTuple):
