@@ -70,7 +70,6 @@ class ReportedWait:
     mean_ms: int = field(metadata={"kafka_type": "int64"})
     is_slow: bool = field(metadata={"kafka_type": "bool"})
     load_bytes_per_s: int = field(metadata={"kafka_type": "int64"})
-    is_read: bool = field(metadata={"kafka_type": "bool", "tag": 0}, default=False)
 
 
 @fields_only

@@ -48,11 +48,10 @@ class DiskFacts(NamedTuple):
 class Route(NamedTuple):
     """The way of a write from a leader to one replica, or of a probe to another broker."""
 
-    peer: NodeId  # For its own flush or read, the leader itself.
+    peer: NodeId  # For its own flush, the leader itself.
     own_directory: DirectoryId = NO_UUID
     peer_directory: DirectoryId = NO_UUID
     is_in_sync: bool = True
-    is_read: bool = False  # Only the part of the way in which the leader reads for a follower.
 
 
 class Wait(NamedTuple):

@@ -298,25 +298,6 @@ def test_a_partition_is_deleted_while_it_is_read_from_the_disk(
     asyncio.run(main())
 
 
-@pytest.mark.parametrize(("limits", "reads"), [(follower(2, epoch=2), 1), (CONSUMER, 0)])
-def test_a_read_from_the_disk_counts_as_a_wait_of_writes_only_for_a_follower(
-    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, limits: FetchLimits, reads: int
-) -> None:
-    async def main() -> None:
-        monkeypatch.setattr(OsFile, "read_at_cached", lambda *_: None)
-        async with one_broker(tmp_path) as (controller, broker):
-            controller.register(2, 1, epoch=2)
-            controller.create_topic("t", (1, 2))
-            broker.manager.append(T0, batch("a" * 20_000), acks=1, timeout_ms=0)
-            fetch_one(broker, follower(2, epoch=2), target(1, last_fetched_epoch=0))
-            [fetched] = await broker.manager.read(limits, [target(0)])
-            assert len(fetched.records) > 20_000
-            waits = broker.manager.partitions.write_waits.facts(now_ms=0)
-            assert [wait.route.peer for wait in waits if wait.route.is_read] == [1] * reads
-
-    asyncio.run(main())
-
-
 def test_a_new_leader_refuses_list_offsets_until_its_high_watermark_has_caught_up(
     tmp_path: pathlib.Path,
 ) -> None:

@@ -36,10 +36,8 @@ from raftlog.node.core.progress import MEMORY_MS, SLOW_MS, WINDOW_MS, DiskFacts,
 SLOWER_FACTOR: Final = 4
 # A broker recovers only at half the limits, so that its fault does not flap (hysteresis).
 RETURN_FACTOR: Final = 2
-# No healthy machine flushes, reads or answers probes slowly because of so little.
+# So little makes no healthy machine slow. If it does fill all links, the cost is one trial.
 LIGHT_LOAD_BYTES_PER_S: Final = 4_000_000
-# Writes can be slow with much less, if they fill a narrow link.
-TINY_LOAD_BYTES_PER_S: Final = 250_000
 TRIAL_MS: Final = 15_000  # Clients find the next leader, and its waits show whether they are slow.
 LONG_WAIT_MS: Final = 1000  # A stall or a late write does not raise a mean wait so far.
 # After a move, the former leader's pairs look quick while a quarter of their load still counts.
@@ -201,11 +199,7 @@ class _Evidence:
             for broker in brokers
             if broker.reports_faults
         )
-        waits = self._pairs((each, own.waits) for each, own in self._reports.items())
-        self._all_writes = [pair for pair in waits if not pair.wait.route.is_read]
-        self._slow_readers = {
-            pair.source for pair in waits if pair.wait.route.is_read and pair.wait.is_slow
-        }
+        self._all_writes = self._pairs((each, own.waits) for each, own in self._reports.items())
         self._all_probes = self._pairs((each, own.probes) for each, own in self._reports.items())
 
         # Writes wait neither for a faulty broker, nor for a follower that catches up.
@@ -327,13 +321,7 @@ class _Evidence:
 
     def _may_only_be_busy(self, suspect: frozenset[NodeId]) -> bool:
         """True if a slow pair carries so much that it may be slow on any machine."""
-        has_symptom = (
-            self._answers_slowly(suspect)
-            or any(map(self._slow_disks, suspect))
-            or not suspect.isdisjoint(self._slow_readers)
-        )
-        harmless_load = LIGHT_LOAD_BYTES_PER_S if has_symptom else TINY_LOAD_BYTES_PER_S
-        return self.slow_load > harmless_load and not self.has_comparable_load(suspect)
+        return self.slow_load > LIGHT_LOAD_BYTES_PER_S and not self.has_comparable_load(suspect)
 
     def _may_all_disks_be_slow(self, suspect: frozenset[NodeId], quick: Sequence[_Pair]) -> bool:
         """True if all writes flush, none is quick, and probes do not point at the suspect."""

@@ -237,13 +237,6 @@ class LeaderState:
                 self._timed_flushes, reached_offset=settled_offset, now_ms=now_ms
             )
 
-    def note_read(self, follower: NodeId, *, began_ms: int, now_ms: int) -> None:
-        """Note that a follower has waited while the leader read its records from the disk."""
-        if follower in self.isr:
-            directory = self._directories.get(self.node_id, DIRECTORY_UNASSIGNED)
-            route = Route(self.node_id, directory, directory, is_read=True)
-            self._waits.note(route, wait_ms=now_ms - began_ms, now_ms=now_ms)
-
     # --- Fetches of followers ---
 
     def record_fetch(

@@ -1,9 +1,8 @@
 """Measures how long writes wait for each replica. node/core/controller/pace.py judges that.
 
 A leader times a few appends of each replicated partition, until each replica has them. It counts
-itself as a replica if it must flush, and notes the part of a wait in which it reads from its disk.
-Only waits that have ended count, and those that end in the same second count as one. So a single
-pause is never taken for lasting slowness.
+itself as a replica if it must flush. Only waits that have ended count, and those that end in the
+same second count as one. So a single pause is never taken for lasting slowness.
 """
 
 from __future__ import annotations

@@ -34,8 +34,7 @@ class Disk:
         self.flush_ms = QUICK_MS
         self.delays_writes = True
         self.is_full = False
-        self.read_ms = 0  # For each write that a leader sends to its followers.
-        self.send_ms = 0  # Likewise, but nothing shows the cause: the writes fill a link or a core.
+        self.send_ms = 0  # For each write that a leader reads and sends. Probes do not show it.
         self._waited_ms = 0
 
     def tick(self):
@@ -60,7 +59,7 @@ class Cluster:
         self.live = dict.fromkeys(self.disks, Liveness(60_000, 2000, 2000))
         self.links = {}
         self.delay_ms = dict.fromkeys(self.disks, 0)  # Delays all traffic of a broker.
-        self.unread_ms = dict.fromkeys(self.disks, 0)  # How long requests wait in its sockets.
+        self.unsend_ms = dict.fromkeys(self.disks, 0)  # How long requests wait in its sockets.
         self.overloaded = set()
         self.load_bytes = 0  # Of each partition, in each tick.
         self._waits = {node_id: WaitTimes() for node_id in self.disks}
@@ -145,10 +144,7 @@ class Cluster:
                 flushes = disk.delays_writes and (node_id == leader or not self._features)
                 wait_ms = disk.flush_ms if flushes else 0
                 if node_id != leader:
-                    wait_ms += own.read_ms + own.send_ms
-                    wait_ms += self.delay_ms[leader] + self.delay_ms[node_id]
-                    read = Route(leader, own.id, own.id, is_read=True)
-                    self._waits[leader].note(read, wait_ms=own.read_ms, now_ms=self.now_ms)
+                    wait_ms += own.send_ms + self.delay_ms[leader] + self.delay_ms[node_id]
                 # A slow disk ends its waits only with each flush, and a hung one never.
                 if self.now_ms % max(wait_ms, 1) < TICK_MS and (wait_ms or node_id != leader):
                     route = Route(node_id, own.id, disk.id, node_id in partition.isr)
@@ -156,7 +152,7 @@ class Cluster:
                         route, wait_ms=wait_ms, now_ms=self.now_ms, load_bytes=self._load_of(number)
                     )
         for source, target in itertools.permutations(self.disks, 2):
-            wait_ms = 1 + self.delay_ms[source] + self.delay_ms[target] + self.unread_ms[target]
+            wait_ms = 1 + self.delay_ms[source] + self.delay_ms[target] + self.unsend_ms[target]
             self._probes[source].note(Route(target), wait_ms=wait_ms, now_ms=self.now_ms)
 
     def _load_of(self, _number):
@@ -328,7 +324,7 @@ def test_switching_off_the_demotion_of_slow_brokers_ends_their_faults():
 
 def test_a_leader_that_reads_its_requests_late_is_found_by_probes():
     cluster = Cluster([(1, 2, 3)])
-    cluster.unread_ms[1] = 250
+    cluster.unsend_ms[1] = 250
     assert cluster.run(7) == "2:23"
     assert cluster.faults == {1: "slow-node"}
 
@@ -343,7 +339,7 @@ def test_a_slow_broker_for_which_no_write_waits_stays():
 def test_a_broker_that_is_slow_only_as_a_leader_has_a_growing_probation():
     cluster = Cluster([(1, 2, 3)])
     cluster.load_bytes = 20_000
-    cluster.set(1, read_ms=300)
+    cluster.set(1, send_ms=300)
     for probation_s in (30, 60, 120):
         assert cluster.run(7) == "2:23"
         cluster.run(probation_s - 3)
@@ -357,23 +353,21 @@ def test_a_broker_that_is_slow_only_as_a_leader_has_a_growing_probation():
 
 def test_slow_reads_in_one_directory_cost_only_its_own_partitions():
     cluster = Cluster([(1, 2, 3), (1, 2, 3)], disks=2)
-    cluster.set(1, read_ms=300)
+    cluster.set(1, send_ms=300)
     assert cluster.run(7) == "2:23 1:123"
 
 
-@pytest.mark.parametrize("load_bytes", [10_000_000, pytest.param(500_000, id="narrow links")])
-def test_the_leader_of_the_only_busy_partition_is_not_slow(load_bytes):
+@pytest.mark.parametrize(
+    ("load_bytes", "partitions"), [(20_000, "2:23"), (700_000, "2:23"), (10_000_000, "1:123")]
+)
+def test_the_leader_of_the_only_busy_partition_is_slow_unless_its_load_is_heavy(
+    load_bytes, partitions
+):
     cluster = Cluster([(1, 2, 3)])
     cluster.load_bytes = load_bytes
     cluster.set(1, send_ms=300)
-    assert cluster.run(20) == "1:123"
-
-
-def test_the_leader_of_the_only_busy_partition_is_slow_if_its_reads_are():
-    cluster = Cluster([(1, 2, 3)])
-    cluster.load_bytes = 500_000
-    cluster.set(1, read_ms=300)
-    assert cluster.run(7) == "2:23"
+    assert cluster.run(7) == partitions
+    assert cluster.run(13) == partitions
 
 
 def test_the_leader_of_the_only_busy_partition_is_slow_if_its_probes_are():
@@ -386,7 +380,7 @@ def test_the_leader_of_the_only_busy_partition_is_slow_if_its_probes_are():
 def test_light_writes_that_wait_behind_a_busy_partition_do_not_blame_its_leader():
     cluster = Cluster([(1, 2, 3)], disks=2)
     cluster.load_bytes = 10_000_000
-    cluster.set(1, read_ms=300)
+    cluster.set(1, send_ms=300)
     light = Route(2, directory(1, 1), directory(2, 1))
     for _ in range(20):
         cluster._waits[1].note(light, wait_ms=350, now_ms=cluster.now_ms)
@@ -446,22 +440,22 @@ def test_a_move_has_not_helped_if_the_waits_are_too_long_to_count_as_slow(wait_m
 def test_one_late_write_after_a_move_does_not_protect_the_slow_leader():
     cluster = BusyCluster(load_bytes=20_000)
     cluster.run(12)
-    cluster.set(1, read_ms=300)
+    cluster.set(1, send_ms=300)
     assert cluster.run(7) == "2:23"
     cluster.load_bytes = 14_000
     cluster.run(8)
     quiet = Route(2, directory(3, 1), directory(2, 1))
     cluster._waits[3].note(quiet, wait_ms=150, now_ms=cluster.now_ms)
-    cluster.set(1, read_ms=0)
+    cluster.set(1, send_ms=0)
     assert cluster.run(60) == "1:123"
-    cluster.set(1, read_ms=300)
+    cluster.set(1, send_ms=300)
     cluster.run(7)
     assert cluster.leaders == [1, 2, 1, 2]
 
 
 def test_equally_slow_reads_cost_only_one_move():
     cluster = BusyCluster()
-    cluster.set(1, 2, 3, read_ms=300)
+    cluster.set(1, 2, 3, send_ms=300)
     cluster.run(400)
     assert cluster.leaders == [1, 2, 1]
     assert not cluster.faults

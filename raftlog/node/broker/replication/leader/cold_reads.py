@@ -148,7 +148,6 @@ class ColdReads:
                 require_readable(partition, limits, target)
                 partition.check_fetch(target)
                 if is_local:
-                    began_ms = self._clock.monotonic_ms()
                     results[index] = await self._load(
                         partition,
                         limits,
@@ -157,10 +156,6 @@ class ColdReads:
                         ahead_bytes=READ_AHEAD_BYTES // len(cold),
                         is_first=index < first_index,
                     )
-                    if partition.leading is not None:
-                        partition.leading.note_read(
-                            limits.replica_id, began_ms=began_ms, now_ms=self._clock.monotonic_ms()
-                        )
                     if len(results[index].records):
                         size_bytes += len(results[index].records)
                         first_index = min(first_index, index)
