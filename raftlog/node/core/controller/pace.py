@@ -130,7 +130,10 @@ class Pace:
             return True
         if blamed == trial.demoted and not trial.has_failed:
             return True  # The verdict is not committed yet.
-        return evidence.has_comparable_load(blamed, factor=TRIED_LOAD_FACTOR)
+        # On full links, one wait can be many times another. So a pair must beat the trial's, too.
+        limit_ms = min(trial.wait_ms, evidence.slow_ms) // SLOWER_FACTOR
+        quick_load = evidence.quick_load(limit_ms, without=blamed)
+        return evidence.slow_load <= TRIED_LOAD_FACTOR * quick_load
 
     def _follow_trial(self, evidence: _Evidence, demoted: set[NodeId], now_ms: int) -> None:
         """Note if the trial has failed. Remember that for as long as its load stays slow."""
@@ -291,12 +294,10 @@ class _Evidence:
         )
         return max(loads, default=0)
 
-    def has_comparable_load(
-        self, suspect: frozenset[NodeId], *, factor: float = SLOWER_FACTOR
-    ) -> bool:
-        """True if the slow pairs carry at most `factor` times as much as a quick one."""
+    def has_comparable_load(self, suspect: frozenset[NodeId]) -> bool:
+        """True if the slow pairs carry at most SLOWER_FACTOR times as much as a quick one."""
         quick_load = self.quick_load(self.slow_ms // SLOWER_FACTOR, without=suspect)
-        return self.slow_load <= factor * quick_load
+        return self.slow_load <= SLOWER_FACTOR * quick_load
 
     def _has_quick_sibling(self, suspect: frozenset[NodeId]) -> bool:
         leaders = {pair.source for pair in self._slow} - suspect
@@ -306,7 +307,8 @@ class _Evidence:
 
     def _is_quick_without(self, suspect: frozenset[NodeId]) -> bool:
         others = [report for node_id, report in self._reports.items() if node_id not in suspect]
-        if any(disk.delays_writes for report in others for disk in report.disks):
+        disks = [disk for report in others for disk in report.disks]
+        if any(disk.delays_writes for disk in disks):
             return False
         if any(report.is_overloaded for report in others) and self._is_overloaded(suspect):
             return False
@@ -315,7 +317,8 @@ class _Evidence:
         if max(self._times_without_ms(suspect), default=limit_ms + 1) > limit_ms:
             return False
         quick = [pair for pair in self._writes if pair.wait.mean_ms <= limit_ms]
-        if self._may_all_disks_be_slow(suspect, quick):
+        are_disks_quick = all(disk.mean_flush_ms <= limit_ms for disk in disks)
+        if not are_disks_quick and self._may_all_disks_be_slow(suspect, quick):
             return False
         return not self._may_only_be_busy(suspect)
 

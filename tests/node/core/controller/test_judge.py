@@ -370,6 +370,16 @@ def test_the_leader_of_the_only_busy_partition_is_slow_unless_its_load_is_heavy(
     assert cluster.run(13) == partitions
 
 
+@pytest.mark.parametrize(("others_ms", "partitions"), [(QUICK_MS, "2:23"), (90, "1:123")])
+def test_the_only_leader_whose_flushes_and_reads_are_slow_needs_followers_with_quick_disks(
+    others_ms, partitions
+):
+    cluster = Cluster([(1, 2, 3)])
+    cluster.set(2, 3, flush_ms=others_ms)
+    cluster.set(1, flush_ms=200, send_ms=200)
+    assert cluster.run(15) == partitions
+
+
 def test_the_leader_of_the_only_busy_partition_is_slow_if_its_probes_are():
     cluster = Cluster([(1, 2, 3)])
     cluster.load_bytes = 500_000
@@ -435,6 +445,16 @@ def test_a_move_has_not_helped_if_the_waits_are_too_long_to_count_as_slow(wait_m
     cluster.set(2, 3, send_ms=wait_ms)
     cluster.run(200)
     assert cluster.leaders == [1, 2, 1]
+
+
+def test_followers_that_share_a_full_link_unequally_stay():
+    cluster = BusyCluster()
+    cluster.narrow = {1, 2, 3}
+    cluster.run(60)
+    starved = Route(3, directory(1, 0), directory(3, 0))
+    for _ in range(20):
+        cluster._waits[1].note(starved, wait_ms=19_000, now_ms=cluster.now_ms)
+        assert cluster.run(1) == "1:123"
 
 
 def test_one_late_write_after_a_move_does_not_protect_the_slow_leader():
