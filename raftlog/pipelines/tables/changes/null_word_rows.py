@@ -1,4 +1,4 @@
-"""Makes words such as `n/a` null among the numbers of changed rows that have no schema."""
+"""Makes words such as `n/a` null among the numbers and booleans of changed rows of plain JSON."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def clear_null_words(
     *,
     is_needed: Callable[[str], bool] = lambda _: False,
 ) -> None:
-    """Set such words to None in the columns of numbers or booleans, and in new fields of numbers.
+    """Set such words to None in the columns and the new fields of numbers or booleans.
 
     The words stay in a field for which `is_needed` is true, but they do not decide its kind.
     """
@@ -67,28 +67,35 @@ def clear_null_words(
     kinds = {column.field: column.kind for column in layout.columns}
     guessed = {field for form in {each.form for each in plain} for field in form.guessed}
     for field in sorted(guessed | layout.declared.keys()):
-        kind = arrow_type(kinds.get(field, BIGINT))
-        if not has_null_words(kind):
+        if field in kinds and not has_null_words(arrow_type(kinds[field])):
             continue
         gaps = [change for change in plain if _is_gap(change.row.get(field))]
-        if gaps and (field in kinds or _has_numbers(plain, field)):
-            for change in gaps:
-                change.form = _with_number(change.form, field)
-                if not is_needed(field):
-                    report(null_word_reason(change.row[field], (field,), kind))
-                    change.row[field] = None
+        if not gaps:
+            continue
+        kind = kinds.get(field) or _kind_beside_gaps(plain, field)
+        if kind == TEXT:
+            continue
+        for change in gaps:
+            change.form = _with_kind(change.form, field, kind)
+            if not is_needed(field):
+                report(null_word_reason(change.row[field], (field,), arrow_type(kind)))
+                change.row[field] = None
 
 
 def _is_gap(value: object) -> bool:
     return is_null_word(value) and value not in NOT_FINITE_NAMES
 
 
-def _has_numbers(changes: Sequence[Change], field: str) -> bool:
+def _kind_beside_gaps(changes: Sequence[Change], field: str) -> str:
+    """Return the narrowest kind for a new field, or TEXT if the field must keep its words."""
+    values = [change.row.get(field) for change in changes]
+    if {type(each) for each in values if each is not None and not _is_gap(each)} == {bool}:
+        return "boolean"
     guess = Guess()
-    guess.add([change.row.get(field) for change in changes])
-    return is_number(guess.type())
+    guess.add(values)
+    return BIGINT if is_number(guess.type()) else TEXT
 
 
 @lru_cache(1024)  # Rows with the same fields share one form.
-def _with_number(form: Form, field: str) -> Form:
-    return Form({**form.kinds, field: BIGINT}, form.guessed) if field in form.guessed else form
+def _with_kind(form: Form, field: str, kind: str) -> Form:
+    return Form({**form.kinds, field: kind}, form.guessed) if field in form.guessed else form

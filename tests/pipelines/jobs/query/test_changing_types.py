@@ -135,6 +135,14 @@ def test_a_view_keeps_a_long_and_a_fraction_exact(
     assert row["n"] == 2**53 + Decimal("1.5")
 
 
+def test_a_word_for_no_value_is_null_among_the_booleans_of_a_view(pipeline: Pipeline) -> None:
+    query = "select count(paid) n, bool_and(paid) are_paid from {topic}"
+    for key, paid in enumerate([True, "n/a", True]):
+        pipeline.send(Record({"paid": paid}, key=str(key)))
+        pipeline.run(query, "--latest-rows", pipeline.source)
+    assert json.loads(pipeline.read()[-1].value()) == {"n": 2, "are_paid": True}
+
+
 def test_a_view_does_not_compare_later_numbers_as_text(pipeline: Pipeline) -> None:
     words = "select max(amt) n from {topic}", "--latest-rows", pipeline.source
     pipeline.send(Record({"amt": "open"}, key="a"), Record({"amt": "closed"}, key="b"))
