@@ -11,10 +11,12 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from raftlog.base.text import exact_json
 from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.formats.problems import Mismatch
 from raftlog.clients.records.formats.values import NOT_FINITE_NAMES
@@ -22,7 +24,7 @@ from raftlog.clients.records.formats.values import NOT_FINITE_NAMES
 from ..columns import KEY, OF_RECORD, distinct
 from ..declared import Wanted
 from ..usual_types import JSON_INTEGER, JSON_NUMBER
-from .change import Change, Form, Horizon
+from .change import PLAIN, Change, Form, Horizon
 from .encodings import text_of
 from .kinds import BIGINT, JSONB, NUMBER, NUMERIC, TEXT, common_kind, declared_kind
 
@@ -104,7 +106,11 @@ class ChangeLayout(NamedTuple):
         return self._replace(columns=tuple(columns.get(each, each) for each in self.columns))
 
     def grown(self, changes: Sequence[Change], naming: Naming) -> ChangeLayout:
-        """Return the layout that these changes need. Set the error of those that can't fit."""
+        """Return the layout that these changes need. Set the error of those that can't fit.
+
+        A string of a plain record becomes JSON if its column has objects or lists.
+        """
+        self._quote_strings(changes)
         layout = self
         problems = {}
         for form in dict.fromkeys([change.form for change in changes]):
@@ -116,6 +122,25 @@ class ChangeLayout(NamedTuple):
             for change in changes:
                 change.error = change.error or problems.get(change.form)
         return layout
+
+    def _quote_strings(self, changes: Sequence[Change]) -> None:
+        """Without quotes, a column of JSON would take a string for the JSON text of a database."""
+        kinds = {column.field: column.kind for column in self.columns}
+        strings = {}
+        for form in dict.fromkeys([change.form for change in changes]):
+            kinds = {**form.kinds, **kinds}  # The first value decides the kind of a new column.
+            texts = (field for field in form.guessed if form.kinds.get(field) == TEXT)
+            if fields := [field for field in texts if kinds[field] == JSONB]:
+                quoted = {**form.kinds, **dict.fromkeys(fields, JSONB)}
+                strings[form] = fields, replace(form, kinds=quoted)
+        for change in changes if strings else ():
+            if change.op == PLAIN and change.form in strings:
+                fields, change.form = strings[change.form]
+                change.row = change.row | {
+                    field: exact_json.dumps(change.row[field]).decode()
+                    for field in fields
+                    if change.row.get(field) is not None
+                }
 
     def mixed_fields(self, changes: Sequence[Change], *, since: int = 0) -> list[str]:
         """Return the guessed numbers and booleans for which some of these rows have other values.

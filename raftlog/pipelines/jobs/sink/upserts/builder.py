@@ -335,20 +335,16 @@ class ChangeBuilder:
                 for field, _, kind, _, _ in columns
                 if kind in CHECKED_TYPES and not is_of_kind(change.row.get(field), kind)
             }
-        misfits |= {
-            field
-            for field, _, kind, _, _ in columns
-            if kind == JSONB and change.form.kinds.get(field) == TEXT
-        }
         wrong = misfits.intersection(change.form.guessed)
         for column in columns:
-            if column.field in wrong and column.kind != TEXT and not column.is_declared:
+            holds_any = column.kind in (TEXT, JSONB)
+            if column.field in wrong and not holds_any and not column.is_declared:
                 place = (column.field,)
                 return wrong_guess(
                     self._output.layout,
                     self._option,
                     place,
-                    for_all=JSON if column.kind == JSONB else pa.string(),
+                    for_all=pa.string(),
                     as_before=f"{text_of_place(place)}={self.table.type_name_of(column)}",
                 )
         return None

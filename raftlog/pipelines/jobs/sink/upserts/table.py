@@ -17,12 +17,11 @@ from raftlog.pipelines.tables.changes.change import (
     split_key_warning,
     unavailable_warning,
 )
-from raftlog.pipelines.tables.changes.kinds import BIGINT, JSONB, NUMBER
+from raftlog.pipelines.tables.changes.kinds import BIGINT, NUMBER
 from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column, Naming
 from raftlog.pipelines.tables.changes.open_decimals import too_narrow
 from raftlog.pipelines.tables.changes.parsing import ChangeParser
 from raftlog.pipelines.tables.formats.misfits import name_of
-from raftlog.pipelines.tables.formats.types import JSON
 
 from ..output import Output
 from ..stores.store import State
@@ -104,7 +103,7 @@ class ChangeTable(ABC):
 
     def type_name_of(self, column: Column) -> str:
         """Return the type for --types that keeps a guessed column as it is."""
-        return name_of(JSON if column.kind == JSONB else arrow_type(column.arrow_kind))
+        return name_of(arrow_type(column.arrow_kind))
 
     def has_column(self, name: str) -> bool:
         return bool(self.existing([name]))

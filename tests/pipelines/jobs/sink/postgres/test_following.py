@@ -169,12 +169,19 @@ def test_the_advice_that_keeps_the_type_keeps_exact_numbers(
     assert found == {0: "9007199254740993", 1: "9.99", 3: "1E-30"}
 
 
-@only_sinks
-def test_a_sink_stops_before_a_word_among_guessed_objects(table: Table) -> None:
-    table.follow(Record({"id": 0, "n": {"a": 1}}, key="0"))
-    table.follow(Record({"id": 1, "n": "n/a"}, key="1"), status=1)
-    (advice,) = set(re.findall(r"--types\s+n=\w+", table.notes))
-    assert table.follow(options=advice).values()[1] in ("n/a", '"n/a"')
+def test_a_string_among_guessed_objects_is_json(table: Table) -> None:
+    values = [{"a": 1}, "n/a", [2], '{"a": 1}', ""]
+    records = [Record({"id": at, "n": n}, key=str(at), partition=0) for at, n in enumerate(values)]
+    found = list(table.follow(*records[:2]).follow(*records[2:]).values().values())
+    assert (found if table.form == "postgres" else list(map(json.loads, found))) == values
+
+
+@pytest.mark.parametrize("values", [[True, "n/a"], ["n/a", True]], ids=str)
+def test_words_for_no_value_are_null_in_a_new_column_of_booleans(
+    table: Table, values: list[Any]
+) -> None:
+    table.follow(*(Record({"id": at, "n": n}, key=str(at)) for at, n in enumerate(values)))
+    assert table.values() == {at: n is True or None for at, n in enumerate(values)}
 
 
 @only_sinks
