@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
 import tomllib
 from collections.abc import Callable
 from decimal import Decimal
@@ -22,6 +21,7 @@ from deltalake import write_deltalake
 import raftlog
 from raftlog import Admin, Record
 from raftlog.pipelines.jobs.sink.appends import column_choice
+from raftlog.pipelines.jobs.sink.appends.advice import NEW_TABLE
 from raftlog.pipelines.jobs.sink.appends.builder import AppendBuilder
 from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore
 from raftlog.pipelines.jobs.sink.stores.layout import Layout
@@ -240,9 +240,8 @@ def test_a_column_that_cannot_widen_is_read_only_once(
 
 
 @pytest.mark.soak_except(lake="delta")
-@pytest.mark.parametrize("keeps_all", [True, False], ids="keeps_all={}".format)
 def test_a_sink_stops_before_a_value_of_another_shape(
-    lake: Lake, topic_with: TopicWith, admin: Admin, keeps_all: bool
+    lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
     columns: dict[str, list[Any]] = {
         "text": ["", {"a": 1}],
@@ -253,34 +252,34 @@ def test_a_sink_stops_before_a_value_of_another_shape(
     }
     first = {name: each[0] for name, each in columns.items()}
     lake.sink(topic := topic_with(json.dumps(first)))
-    schema = lake.read().schema
     admin.produce(topic, [json.dumps({name: each[1]}) for name, each in columns.items()])
     options: list[str] = []
     for name in columns:
-        advice = re.findall(r"--types ('.*?'|\w+=\w+|\w+\.\w+=\w+)", lake.refusal(topic, *options))
-        assert advice[-2] == f"{name}=json"
-        options = ["--types", *shlex.split(advice[-2 if keeps_all else -1])]
+        advice = re.findall(r"--types (\S+=\w+)", lake.refusal(topic, *options))
+        # A declared part of an object would not widen, so its later fractions would be bad.
+        assert advice[advice.index(f"{name}=json") + 1 :] == ["text=string"] * (name == "text")
+        options = ["--types", f"{name}=json"]
     lake.sink(topic, *options)
-    if keeps_all:
-        found = {name: list(map(json.loads, filter(None, lake.column(name)))) for name in columns}
-        assert (found, lake.errors.path.exists()) == (columns, False)
-    else:
-        assert (lake.read().schema, lake.column("text")) == (schema, ["", '{"a": 1}'])
-        assert lake.errors.column("_offset") == [2, 3, 4, 5]
+    found = {name: list(map(json.loads, filter(None, lake.column(name)))) for name in columns}
+    assert (found, lake.errors.path.exists()) == (columns, False)
 
 
 @pytest.mark.soak_except(lake="delta")
-@pytest.mark.parametrize("mode", [(), ("--upsert",)], ids=["append", "upsert"])
-def test_doubles_keep_their_fraction_as_text(
-    lake: Lake, topic_with: TopicWith, admin: Admin, mode: tuple[str, ...]
-) -> None:
-    values = [2.0, 2.1, "2.1-beta", 2.0]
-    records = [Record({"n": value}, key=str(at)) for at, value in enumerate(values)]
-    lake.sink(topic := topic_with(records[0]), *mode)
-    admin.produce(topic, records[1:])
-    lake.refusal(topic, *mode)
-    lake.sink(topic, *mode, "--types", "n=string")
-    assert lake.column() == list(map(str, values))
+def test_declared_text_takes_an_object(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
+    lake.sink(topic := topic_with(*numbered("")))
+    admin.produce(topic, numbered({"a": 1}))
+    lake.sink(topic, *lake.refusal(topic).split()[-2:])
+    assert lake.column() == ["", '{"a": 1}']
+
+
+@pytest.mark.soak_except(lake="delta")
+def test_nested_fractions_do_not_become_text(lake: Lake, topic_with: TopicWith) -> None:
+    topic = topic_with('{"at": {"x": 101, "n": 1}, "sizes": [101, 2.5]}', '{"at": {"x": 2.5}}')
+    lake.sink(topic, "--types", "empty=double")
+    for declaration in ("at=string", "at.x=string", "at=map<string>", "sizes=list<string>"):
+        assert "have lost their spelling" in lake.refusal(topic, "--types", declaration)
+    lake.sink(topic, "--types", "at.n=string,empty=string")
+    assert lake.column("at") == [{"x": 101, "n": "1"}, {"x": 2.5, "n": None}]
 
 
 @pytest.mark.parametrize("mode", [(), ("--upsert",)], ids=["append", "upsert"])
@@ -813,11 +812,11 @@ def test_no_type_is_advised_that_a_partition_refuses(
     lake.sink(topic, "--partition-by", "n")
     admin.produce(topic, numbered("2", "three"))
     refusal = lake.refusal(topic)
-    assert "partitioned by n, so only a new table with --types n=string" in refusal
+    assert f"partitioned by n, so only {NEW_TABLE} with --types n=string" in refusal
     assert refusal.split()[-2:] == ["--types", "n=long"]
     lake.sink(topic, "--types", "n=long")
     (word,) = lake.errors.column("_error")
-    assert "partitioned by n, so only a new table with --types n=string would hold it" in word
+    assert f"partitioned by n, so only {NEW_TABLE} with --types n=string would hold it" in word
     assert lake.column() == [1, 2]
 
 

@@ -10,27 +10,36 @@ later word. The sink stops before a value that a guessed type can't hold.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache
 from itertools import chain
 from operator import attrgetter
 from typing import Final, NamedTuple
 
 import pyarrow as pa
+from pyarrow import types
 
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
-from raftlog.pipelines.tables.columns import ERROR, HEADERS
+from raftlog.pipelines.tables.columns import ERROR, HEADERS, OF_RECORD, distinct
 from raftlog.pipelines.tables.declared import Wanted
 from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of, holds
-from raftlog.pipelines.tables.formats.places import simple_types, type_at
+from raftlog.pipelines.tables.formats.places import simple_types, type_at, values_at
 from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
 
 from ..stores.layout import Layout
 from ..stores.store import Store
+from .advice import (
+    NEW_TABLE,
+    advice_for,
+    fractions_becoming_text,
+    lost_spelling,
+    several_types,
+    wrong_guess,
+)
 from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
-from .reading import Growth, LayoutReader, RowMisfit, advice_for, several_types, wrong_guess
+from .reading import Growth, LayoutReader, RowMisfit
 from .retyping import Change, changed_partition_column, changes_between, retyped_rows
 from .widening import is_declared, widenings
 
@@ -97,9 +106,12 @@ class ColumnChoice:
         declared = wanted.resolve(self._reader.find_registry)
         self._reader.check_names(declared, self._reader.layout.values, self._warn)
         layout = self._reader.layout.declaring(declared)
+        for place in fractions_becoming_text(self._reader.layout, declared):
+            if any(map(len, self._stored_values(place))):
+                raise lost_spelling(self._store.place, place)
         if (problem := self._obstacle(layout)) is not None:
             raise ClientError(
-                f"{self._store.place}: {problem}; declare another type, or fill a new table"
+                f"{self._store.place}: {problem}; declare another type, or fill {NEW_TABLE}"
             )
         self._adopt(layout)
 
@@ -151,10 +163,10 @@ class ColumnChoice:
         if not holds(pa.string(), misfit.value):  # Then no type holds it.
             return None
         for_all = JSON if misfit.needed == JSON else pa.string()
-        # No declared type is an object with fields, so declare one part, if possible with a column.
-        inner = min(simple_types(kind, place), key=lambda each: each[1] == UNKNOWN)
+        # No declaration keeps only the shape of an object or a list. Its parts must still widen.
+        as_before = None if types.is_nested(kind) else declaration_of(place, kind)
         cause = wrong_guess(
-            layout, self._reader.option, place, for_all=for_all, as_before=declaration_of(*inner)
+            layout, self._reader.option, place, for_all=for_all, as_before=as_before
         )
         return Conflict(row, cause)
 
@@ -286,6 +298,15 @@ class ColumnChoice:
             except ValueError as error:
                 return str(error)
         return None
+
+    def _stored_values(self, place: Place) -> Iterator[pa.Array]:
+        """Yield the values of a field in the committed rows, in parts and without nulls."""
+        for rows in self._store.tables([self._column_of(place)]):
+            yield values_at(rows.column(0).combine_chunks(), place[1:]).drop_null()
+
+    def _column_of(self, place: Place) -> str:
+        fields: list[str] = self._reader.layout.values.type.names
+        return distinct(fields, reserved=OF_RECORD)[fields.index(place[0])]
 
     def _adopt(self, layout: Layout) -> None:
         """Commit a layout unless the table already has it.

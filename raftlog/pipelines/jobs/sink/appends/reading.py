@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from functools import lru_cache, partial
 from typing import NamedTuple
 
@@ -13,7 +12,7 @@ import pyarrow as pa
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.schemas.codec import Part, SchemaId
 from raftlog.clients.records.schemas.conversion import PARTS, subject_of
-from raftlog.clients.records.schemas.declared_types import Place, parse_declaration, text_of_place
+from raftlog.clients.records.schemas.declared_types import Place
 from raftlog.clients.records.schemas.registry import SchemaRegistry
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
 from raftlog.pipelines.tables.client import NO_REGISTRY, TableClient
@@ -21,9 +20,9 @@ from raftlog.pipelines.tables.columns import ERROR, PARTITION, RAW_KEY, RAW_VALU
 from raftlog.pipelines.tables.declared import Declared, Wanted, option_for_keys
 from raftlog.pipelines.tables.decoding import Decoder, null_word_warner
 from raftlog.pipelines.tables.formats.evolution import Renaming
-from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
+from raftlog.pipelines.tables.formats.misfits import Misfit
 from raftlog.pipelines.tables.formats.places import covers, type_at
-from raftlog.pipelines.tables.formats.types import JSON, UNKNOWN, Type
+from raftlog.pipelines.tables.formats.types import UNKNOWN, Type
 from raftlog.pipelines.tables.lake_partitions import unfit_for_partitions
 from raftlog.pipelines.tables.misspellings import misspellings
 from raftlog.pipelines.tables.origin import Origin, binary_format
@@ -35,8 +34,8 @@ from raftlog.pipelines.tables.unpacking import unpack
 from ..bad_records.rows import with_errors
 from ..stores.layout import REFUSALS, TEXT_KEYS, Fields, Layout, column_of, refusals_of
 from ..stores.store import Store
+from .advice import advice_for
 from .late_fields import whole_value_as_field, with_fields
-from .retyping import changed_partition_column
 from .widening import is_declared, renamed, with_same_columns
 
 
@@ -307,46 +306,6 @@ class LayoutReader:
                 }
                 rows = with_errors(rows, reasons)
             return rows, _for_table(rows)
-
-
-def several_types(table: str, field: str, stored_as: str, fix: str) -> str:
-    """Return the warning for numbers or booleans that are stored with their other values."""
-    return (
-        f"{table}: {field} has values of several types, so it is stored as {stored_as}; "
-        f"a new table with {fix} would have that type, and the other records would be bad"
-    )
-
-
-def wrong_guess(
-    layout: Layout, option: Callable[[str], str], place: Place, *, for_all: Type, as_before: str
-) -> str:
-    """Return why a sink stops at a value that a guessed type can't hold, and how to continue.
-
-    The type `for_all` holds all values. The declaration `as_before` keeps the column as it is.
-    """
-    declaration = declaration_of(place, for_all)
-    cause = (
-        f"its value of {text_of_place(place)} does not fit the type that was guessed from "
-        f"earlier ones. To keep all values as {'JSON' if for_all == JSON else 'text'}: "
-        f"{advice_for(layout, option, declaration)}"
-    )
-    if as_before == declaration:
-        return cause
-    is_text = as_before == declaration_of(place, pa.string())  # Declared text takes any value.
-    effect = "store such values as text" if is_text else "make such records bad"
-    return f"{cause}. To keep the type, and {effect}: {option(as_before)}"
-
-
-def advice_for(layout: Layout, option: Callable[[str], str], declaration: str) -> str:
-    """Return the option for a declaration, with a note if only a new table could take it."""
-    advice = option(declaration)
-    if not layout.partition_by:
-        return advice
-    with suppress(InvalidArgument):
-        declared = Wanted(parse_declaration([declaration])).resolve(lambda: None)
-        if (column := changed_partition_column(layout, layout.declaring(declared))) is not None:
-            return f"the table is partitioned by {column}, so only a new table with {advice}"
-    return advice
 
 
 def _for_table(rows: pa.RecordBatch) -> pa.RecordBatch:

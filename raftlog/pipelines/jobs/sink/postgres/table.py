@@ -147,7 +147,7 @@ class PostgresTable(ChangeTable):
         with self.store.transaction():
             return self.store.column_types().keys() & names
 
-    def _has_values(self, name: str) -> bool:
+    def has_values(self, name: str) -> bool:
         query = f"SELECT 1 FROM {self.store.sql_name} WHERE num_nonnulls({quote(name)}) = 1"
         with self.store.transaction():
             return bool(self.store.database.run(f"{query} LIMIT 1"))

@@ -33,7 +33,7 @@ from raftlog.pipelines.tables.sampling import sample_of
 from raftlog.pipelines.tables.scan import ROWS_MAX
 from raftlog.pipelines.tables.table import undecoded
 
-from ..appends.reading import several_types, wrong_guess
+from ..appends.advice import fractions_becoming_text, lost_spelling, several_types, wrong_guess
 from ..bad_records.repair import Repair
 from ..bad_records.replaced_records import RecordId, are_newest
 from ..bad_records.rows import bad_rows
@@ -155,8 +155,17 @@ class ChangeBuilder:
     def declare(self) -> None:
         if not self.is_declared:
             self._warn_of_new_names(self._output.changes_layout)
+            self._refuse_lost_spelling()
             self.adopt(self._output.changes_layout.declaring(self.declared, self.table.NAMING))
             self.is_declared = True
+
+    def _refuse_lost_spelling(self) -> None:
+        declared = self._output.options.types.resolve(lambda: None)
+        places = fractions_becoming_text(self._output.layout, declared)
+        fields = {place[0] for place in places}
+        for field, name, *_ in self._output.changes_layout.columns:
+            if field in fields and self.table.has_column(name) and self.table.has_values(name):
+                raise lost_spelling(self._output.store.place, (field,))
 
     def _warn_of_mixed(self, column: Column) -> None:
         if column.field not in self.declared:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from itertools import chain
 from typing import Any, Final, cast
 
@@ -39,6 +39,7 @@ from raftlog.pipelines.tables.changes.open_decimals import (
 from raftlog.pipelines.tables.columns import KEY, PARTITION
 from raftlog.pipelines.tables.formats.null_words import without_null_words
 
+from ..appends.advice import advice_for
 from ..stores.store import DataFile, LakeStore, Replacement, joined
 from ..turns import LONG_TURN_RECORDS_MIN, Turn
 from .lake_stage import LakeStage, ranks_of
@@ -73,7 +74,8 @@ class LakeTable(ChangeTable):
         with_rows = [each for each in changes if each.error is None and each.op != DELETE]
         if self._output.layout.may_widen:
             adopt(self._with_wider_decimals(with_rows, stage))
-        option = self._output.options.types.option
+        # The advice is cached, because it is needed for each bad record.
+        option = cache(partial(advice_for, self._output.layout, self._output.options.types.option))
         for change, reason in convert_rows(with_rows, self._output.changes_layout, option):
             change.error = reason
 
@@ -120,11 +122,11 @@ class LakeTable(ChangeTable):
         found = set(self._store.schema().names)
         return {name for name in names if self._store.column_name(name) in found}
 
-    def _has_values(self, name: str) -> bool:
+    def has_values(self, name: str) -> bool:
         return any(rows.column(0).null_count < len(rows) for rows in self._store.tables([name]))
 
     def _rows_lacking(self, names: Sequence[str], count: int) -> Iterator[tuple[RowId, list[str]]]:
-        if not self._has_values(UNAVAILABLE):  # This reads less than the keys.
+        if not self.has_values(UNAVAILABLE):  # This reads less than the keys.
             return
         for rows in self._store.tables([PARTITION, KEY, UNAVAILABLE]):
             for row in rows.filter(rows[UNAVAILABLE].is_valid()).to_pylist():
@@ -148,7 +150,7 @@ class LakeTable(ChangeTable):
         if not rebuilds:
             return
         written = table_of([], self._output.changes_layout).schema
-        for name in filter(self._has_values, self._own_columns(written)):
+        for name in filter(self.has_values, self._own_columns(written)):
             self._store.refresh(self._cursor.topic_id)
             raise ClientError(
                 f"{self._store.place} must be built again, which would lose the values in your own "

@@ -90,7 +90,7 @@ class ChangeTable(ABC):
         """Return those of these columns that the table has."""
 
     @abstractmethod
-    def _has_values(self, name: str) -> bool:
+    def has_values(self, name: str) -> bool:
         """True if this column of the table is not null in some row."""
 
     def with_exact_numbers(
@@ -110,7 +110,7 @@ class ChangeTable(ABC):
 
     def protect_own_columns(self, migration: Migration, *, rebuilds: bool) -> None:
         """Raise ClientError if values in a column of the user would be lost. Raises Overtaken."""
-        for name in filter(self._has_values, migration.taken_names(self.has_column)):
+        for name in filter(self.has_values, migration.taken_names(self.has_column)):
             # Another sink may have added the column.
             self._output.store.refresh(self._cursor.topic_id)
             raise ClientError(

@@ -169,6 +169,27 @@ def test_the_advice_that_keeps_the_type_keeps_exact_numbers(
     assert found == {0: "9007199254740993", 1: "9.99", 3: "1E-30"}
 
 
+@only_sinks
+@pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
+def test_fractions_become_text_only_in_a_new_table(table: Table, mode: tuple[str, ...]) -> None:
+    table.mode = mode
+    values = ["101", "2.50", "2.0", "1e3", '"12B"']
+    records = [
+        Record(f'{{"id": {at}, "n": {n}}}', key=str(at), partition=0) for at, n in enumerate(values)
+    ]
+    table.follow(*records[:-1]).follow(records[-1], status=1)
+    (advice,) = set(re.findall(r"only a new table \(.*?\) with (--types n=\w+)", table.notes))
+    assert "have lost their spelling" in table.follow(options=advice, status=1).notes
+    assert table.values() == {0: 101, 1: 2.5, 2: 2, 3: 1000}
+
+    if isinstance(table.place, Lake):
+        table.place = Lake(table.form, table.place.path.with_name("new"))
+    else:
+        with table.place.server.connect(table.place.name) as connection:
+            connection.execute("DROP TABLE orders")
+    assert list(table.follow(options=advice).values().values()) == [*values[:-1], "12B"]
+
+
 def test_a_string_among_guessed_objects_is_json(table: Table) -> None:
     values = [{"a": 1}, "n/a", [2], '{"a": 1}', ""]
     records = [Record({"id": at, "n": n}, key=str(at), partition=0) for at, n in enumerate(values)]
