@@ -25,12 +25,12 @@ class UndecidedColumns:
 
     def __init__(self) -> None:
         self._guesses: defaultdict[str, Guess] = defaultdict(Guess)
-        self._texts: set[str] = set()  # The fields that have had another value.
+        self.texts: set[str] = set()  # The fields that have had another value.
 
     def among(self, layout: ChangeLayout) -> list[Column]:
         """Return the columns of text that may still become numbers."""
         texts = (each for each in layout.columns if each.kind == TEXT and not each.is_declared)
-        return [column for column in texts if column.field not in self._texts]
+        return [column for column in texts if column.field not in self.texts]
 
     def add(self, changes: Sequence[Change], layout: ChangeLayout) -> None:
         for column in self.among(layout):
@@ -40,7 +40,7 @@ class UndecidedColumns:
                 guess.add([each.row.get(column.field) for each in having])
                 if guess.has_gaps(()) or is_number(guess.type()) or guess.type() == UNKNOWN:
                     continue
-            self._texts.add(column.field)
+            self.texts.add(column.field)
 
     def as_numbers(self, layout: ChangeLayout) -> dict[Column, Column]:
         """Return a replacement for each column that has had numbers by now."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
+import pyarrow as pa
 from pyarrow import types
 
 from raftlog.clients.records.formats.values import NOT_FINITE_NAMES, is_null_word
@@ -16,6 +18,11 @@ from .types import UNKNOWN, Type, is_number
 def has_null_words(kind: Type) -> bool:
     """True if such a word is null in a column of this type."""
     return is_number(kind) or types.is_boolean(kind)
+
+
+def are_null_words(parts: Iterable[pa.Array | pa.ChunkedArray]) -> bool:
+    """True if these strings have no other text. It stops reading at the first part that has."""
+    return all(is_null_word(text) for part in parts for text in part.drop_null().unique().tolist())
 
 
 def without_null_words(value: Any, kind: Type) -> Any:

@@ -698,7 +698,7 @@ def test_a_large_table_keeps_its_names_and_types_its_lists(
 
 
 @pytest.mark.usefixtures("old_tables")
-def test_text_keeps_its_words_until_numbers_are_declared(
+def test_numbers_after_words_for_no_value_need_a_declaration(
     lake: Lake, topic_with: TopicWith, admin: Admin
 ) -> None:
     first = {"price": "n/a", "at": {"sizes": ["", "NULL"]}, "code": "n/a", "name": "NA"}
@@ -710,8 +710,9 @@ def test_text_keeps_its_words_until_numbers_are_declared(
         {"price": "n/a"},
     ]
     admin.produce(topic, map(json.dumps, later))
-    lake.sink(topic)
-    assert lake.column("price") == ["n/a", None, "9", "10.5", "n/a"]
+    assert "--types price=double" in lake.refusal(topic)
+    assert "at.sizes[] is a number" in lake.refusal(topic, "--types", "price=string")
+    assert lake.column("price") == ["n/a", None]
     lake.sink(topic, "--types", "price=double,at.sizes[]=decimal(38,0)")
     assert lake.column("price") == [None, None, 9, 10.5, None]
     assert lake.column("at")[:3] == [{"sizes": [None, None]}, None, {"sizes": [2**64 + 1]}]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -19,7 +19,7 @@ from raftlog.clients.records.schemas.declared_types import (
 from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.kinds import NUMBER, NUMERIC
 from raftlog.pipelines.tables.declared import Declared, Wanted
-from raftlog.pipelines.tables.formats.misfits import declaration_of
+from raftlog.pipelines.tables.formats.misfits import ROOMY_DECIMAL, declaration_of, holds, name_of
 from raftlog.pipelines.tables.formats.places import simple_types, type_at
 from raftlog.pipelines.tables.formats.types import JSON, NO_FIELDS, UNKNOWN, Type
 
@@ -62,6 +62,26 @@ def wrong_guess(
     elif as_before == declaration_of(place, pa.int64()):
         effect += ", also one with a fraction"
     return f"{cause}. To keep the type, and {effect}: {option(as_before)}"
+
+
+def numbers_after_words(
+    layout: Layout,
+    option: Callable[[str], str],
+    place: Place,
+    numbers: Iterable[object],
+    *,
+    type_name: str = "double",
+) -> str:
+    """Return why a sink stops at the first numbers of a column that has only words like `n/a`."""
+    if type_name == "double" and not all(holds(pa.float64(), each) for each in numbers):
+        type_name = name_of(ROOMY_DECIMAL)
+    field = text_of_place(place)
+    return (
+        f"its value of {field} is a number, but earlier words such as 'n/a' have made the column "
+        "text, in which 9 is larger than 10. To make such words null, and each record bad that "
+        f"does not fit the type: {advice_for(layout, option, f'{field}={type_name}')}. "
+        f"To keep all values as text: {option(declaration_of(place, pa.string()))}"
+    )
 
 
 def advice_for(layout: Layout, option: Callable[[str], str], declaration: str) -> str:

@@ -5,7 +5,8 @@ widens at any size, because its records would otherwise be left out. The sink ma
 automatically only while the table is young. After that, the user must declare the type.
 
 Only a declaration changes a column between text and numbers. Text stays text, because it holds any
-later word. The sink stops before a value that a guessed type can't hold.
+later word. The sink stops before a value that a guessed type can't hold, and before the first
+number in a column that is text only because of words such as `n/a`.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 import pyarrow as pa
+from msgspec import Raw
 from pyarrow import types
 
 from raftlog.clients.connection.errors import ClientError
@@ -25,6 +27,7 @@ from raftlog.pipelines.tables import SAMPLE_DEFAULT
 from raftlog.pipelines.tables.columns import ERROR, HEADERS, OF_RECORD, distinct
 from raftlog.pipelines.tables.declared import Wanted
 from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of, holds
+from raftlog.pipelines.tables.formats.null_words import are_null_words
 from raftlog.pipelines.tables.formats.places import simple_types, type_at, values_at
 from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
 
@@ -35,6 +38,7 @@ from .advice import (
     advice_for,
     fractions_becoming_text,
     lost_spelling,
+    numbers_after_words,
     several_types,
     wrong_guess,
 )
@@ -138,7 +142,7 @@ class ColumnChoice:
 
         misfits = list(self._reader.misfits(raw, rows))
         for _ in range(WIDENINGS_MAX):
-            if not self._widen(misfits):
+            if not self._widen(misfits, rows):
                 break
             rows = self._reader.table.decoded(raw)
             misfits = list(self._reader.misfits(raw, rows))
@@ -162,6 +166,9 @@ class ColumnChoice:
             return None
         if not holds(pa.string(), misfit.value):  # Then no type holds it.
             return None
+        if self._is_number_after_words(misfit, rows):
+            cause = numbers_after_words(layout, self._reader.option, place, [misfit.value])
+            return Conflict(row, cause)
         for_all = JSON if misfit.needed == JSON else pa.string()
         # No declaration keeps only the shape of an object or a list. Its parts must still widen.
         as_before = None if types.is_nested(kind) else declaration_of(place, kind)
@@ -232,7 +239,7 @@ class ColumnChoice:
             if type_at(fields_before, (*outer, new)) == UNKNOWN:
                 self._on_renaming((*outer, old), (*outer, new), warning)
 
-    def _widen(self, misfits: list[RowMisfit]) -> bool:
+    def _widen(self, misfits: list[RowMisfit], rows: pa.RecordBatch) -> bool:
         """Widen each column at most once, for its first misfit that a wider type would hold.
 
         Return False if no column has changed. Otherwise the caller must decode the records again.
@@ -248,6 +255,8 @@ class ColumnChoice:
             if attempt in tried or not is_unchanged:
                 continue
             tried.add(attempt)
+            if part == "value" and self._is_number_after_words(misfit, rows):
+                continue
             for wider_fields in widenings(fields, misfit):
                 wider = layout.with_fields(part, wider_fields)
                 if wider != layout and self._may_widen(wider, misfit):
@@ -255,6 +264,18 @@ class ColumnChoice:
                     break
         self._adopt(layout)
         return layout != before
+
+    def _is_number_after_words(self, misfit: Misfit, rows: pa.RecordBatch) -> bool:
+        """True for a number in a column whose only text, also in `rows`, is words such as `n/a`."""
+        fields = self._reader.layout.values
+        place = misfit.place
+        is_number = type(misfit.value) in (int, Raw) and not fields.has_schemas
+        if not is_number or type_at(fields.type, place) != pa.string():
+            return False
+        if not are_null_words([values_at(rows[self._column_of(place)], place[1:])]):
+            return False
+        self._commit()
+        return are_null_words(self._stored_values(place))
 
     def _may_widen(self, wider: Layout, misfit: Misfit) -> bool:
         """In a large table, the sink stops at a schema's new type instead. That loses no record."""

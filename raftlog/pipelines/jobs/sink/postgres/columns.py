@@ -182,7 +182,7 @@ class Columns:
         wanted = sql_type(column.kind)
         text = f"{name}::text"
         if actual == "text" and has_null_words(arrow_type(column.kind)):
-            text = _without_null_words(name, keeps_nan=column.kind != BIGINT)
+            text = without_null_words(name, keeps_nan=column.kind != BIGINT)
         value = f"{text}::{wanted}"
         base, sizes, _ = parts_of(column.kind)
         if actual == BIGINT and base == TIMESTAMPTZ and sizes:
@@ -229,7 +229,7 @@ class Columns:
         )
 
 
-def _without_null_words(text: str, *, keeps_nan: bool) -> str:
+def without_null_words(text: str, *, keeps_nan: bool) -> str:
     """Return SQL for a text that is null in place of a word such as `n/a`."""
     words = ", ".join(sql.quote(word) for word in sorted(NULL_WORDS))
     is_word = f"lower(btrim({text}, E' \\t\\r\\n')) IN ({words})"

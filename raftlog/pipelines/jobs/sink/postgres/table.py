@@ -30,7 +30,7 @@ from ..stores.store import Overtaken, RowsRefused
 from ..upserts.builder import size_as_changes
 from ..upserts.migrations import Migration
 from ..upserts.table import ChangeTable
-from .columns import Columns, ensure_index, ensure_unavailable_index
+from .columns import Columns, ensure_index, ensure_unavailable_index, without_null_words
 from .constraints import (
     advice_for_emptying,
     refuse_foreign_keys,
@@ -148,7 +148,13 @@ class PostgresTable(ChangeTable):
             return self.store.column_types().keys() & names
 
     def has_values(self, name: str) -> bool:
-        query = f"SELECT 1 FROM {self.store.sql_name} WHERE num_nonnulls({quote(name)}) = 1"
+        return self._has_any(quote(name))
+
+    def has_text(self, name: str) -> bool:
+        return self._has_any(without_null_words(f"{quote(name)}::text", keeps_nan=False))
+
+    def _has_any(self, expression: str) -> bool:
+        query = f"SELECT 1 FROM {self.store.sql_name} WHERE num_nonnulls({expression}) = 1"
         with self.store.transaction():
             return bool(self.store.database.run(f"{query} LIMIT 1"))
 

@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import Definition
+from raftlog.clients.records.formats.values import is_null_word
 from raftlog.clients.records.schemas.declared_types import text_of_place
 from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
@@ -33,7 +34,13 @@ from raftlog.pipelines.tables.sampling import sample_of
 from raftlog.pipelines.tables.scan import ROWS_MAX
 from raftlog.pipelines.tables.table import undecoded
 
-from ..appends.advice import fractions_becoming_text, lost_spelling, several_types, wrong_guess
+from ..appends.advice import (
+    fractions_becoming_text,
+    lost_spelling,
+    numbers_after_words,
+    several_types,
+    wrong_guess,
+)
 from ..bad_records.repair import Repair
 from ..bad_records.replaced_records import RecordId, are_newest
 from ..bad_records.rows import bad_rows
@@ -88,6 +95,7 @@ class ChangeBuilder:
         self.has_met_compaction = False
         self._on_null_word = null_word_warner(self._cursor.topic.name, output.warn)
         self._mixed_fields: set[str] = set()  # Those that have had a warning.
+        self._text_fields: set[str] = set()  # Those with other text than words such as `n/a`.
         self._keyless_rows: KeylessRows | None = None  # None until a change needs them.
         self.bad_row_ids: Callable[[], Iterable[RowId]] = tuple  # A copy sets this.
         output.layout = Layout(may_widen=True, changes=ChangeLayout(output.options.upserts))
@@ -150,6 +158,7 @@ class ChangeBuilder:
                     changes, self.table.NAMING, self._warn_of_mixed, has_table=False
                 )
                 undecided.add(changes, layout)
+        self._text_fields |= undecided.texts
         return layout.replacing(undecided.as_numbers(layout))
 
     def declare(self) -> None:
@@ -205,19 +214,52 @@ class ChangeBuilder:
         for warning in migration.warnings():
             self._output.warn(f"{self._output.store.place}: {warning}")
 
-    def _warn_of_numbers_in_text(self, changes: list[Change]) -> None:
+    def _check_numbers_in_text(self, changes: list[Change]) -> dict[int, str]:
+        """Return why the sink must stop, by the index of a change. Warn of numbers among text."""
+        if self.definition is not None or self._output.layout.origin is not None:
+            return {}
+        stops = {}
         for column in self._output.changes_layout.texts_with_numbers(changes):
-            if column.field not in self._mixed_fields:
+            if column.field in self._mixed_fields:
+                continue
+            place = (column.field,)
+            numbers = {
+                index: each.row.get(column.field)
+                for index, each in enumerate(changes)
+                if each.op == PLAIN and each.form.kinds.get(column.field) in (BIGINT, NUMBER)
+            }
+            others = (each for index, each in enumerate(changes) if index not in numbers)
+            if numbers and not self._has_text(column, others):
+                stops[min(numbers)] = numbers_after_words(
+                    self._output.layout,
+                    self._option,
+                    place,
+                    numbers.values(),
+                    type_name=self.table.type_name_of(column._replace(kind=NUMBER)),
+                )
+            else:
                 self._output.warn_once(
                     f"{self._output.store.place}: the column {column.name} is text, "
                     "so its numbers are stored as text; for numbers among words such as 'n/a', "
-                    f"continue with {self._option(declaration_of((column.field,), pa.float64()))}"
+                    f"continue with {self._option(declaration_of(place, pa.float64()))}"
                 )
+        return stops
+
+    def _has_text(self, column: Column, changes: Iterable[Change]) -> bool:
+        """True if these changes or the table have other text than words such as `n/a`."""
+        if column.field in self._text_fields:
+            return True
+        values = (each.row.get(column.field) for each in changes)
+        if all(each is None or is_null_word(each) for each in values):
+            self._output.commit()  # The values in memory count, too.
+            if self.table.has_column(column.name) and not self.table.has_text(column.name):
+                return False
+        self._text_fields.add(column.field)
+        return True
 
     def grown(self, changes: list[Change]) -> ChangeLayout:
         """Return the layout for these changes. A copy keeps the columns of its definition."""
         if self.definition is None and self._output.layout.origin is None:
-            self._warn_of_numbers_in_text(changes)
             clear_null_words(changes, self._output.changes_layout, self._on_null_word)
             layout = self._output.changes_layout.grown_for_all(
                 changes, self.table.NAMING, self._warn_of_mixed
@@ -290,6 +332,7 @@ class ChangeBuilder:
         if self.table.take_whole(raw):
             return True
         changes = self.fitted(raw)
+        stops = self._check_numbers_in_text(changes)
         self.match_keyless(changes)
         if self.has_met_compaction and any(change.unavailable for change in changes):
             self._output.warn_once(
@@ -310,10 +353,12 @@ class ChangeBuilder:
 
         suspects = [index for index, each in enumerate(changes) if each.error or each.key is None]
         bad = []
-        for index in suspects:
+        for index in sorted({*suspects, *stops}):
             change = changes[index]
             problem = self.obstacle(change)
-            if change.error is not None and change.record_id not in ahead:
+            if index in stops:
+                problem = stops[index]
+            elif change.error is not None and change.record_id not in ahead:
                 if self._output.options.stops_at_bad:
                     problem = f"it is a bad record: {change.error}"
                 elif advice := self._wrong_guess(change):

@@ -37,7 +37,7 @@ from raftlog.pipelines.tables.changes.open_decimals import (
     widened,
 )
 from raftlog.pipelines.tables.columns import KEY, PARTITION
-from raftlog.pipelines.tables.formats.null_words import without_null_words
+from raftlog.pipelines.tables.formats.null_words import are_null_words, without_null_words
 
 from ..appends.advice import advice_for
 from ..stores.store import DataFile, LakeStore, Replacement, joined
@@ -124,6 +124,9 @@ class LakeTable(ChangeTable):
 
     def has_values(self, name: str) -> bool:
         return any(rows.column(0).null_count < len(rows) for rows in self._store.tables([name]))
+
+    def has_text(self, name: str) -> bool:
+        return not are_null_words(rows.column(0) for rows in self._store.tables([name]))
 
     def _rows_lacking(self, names: Sequence[str], count: int) -> Iterator[tuple[RowId, list[str]]]:
         if not self.has_values(UNAVAILABLE):  # This reads less than the keys.

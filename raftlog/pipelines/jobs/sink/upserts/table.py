@@ -93,6 +93,10 @@ class ChangeTable(ABC):
     def has_values(self, name: str) -> bool:
         """True if this column of the table is not null in some row."""
 
+    @abstractmethod
+    def has_text(self, name: str) -> bool:
+        """True if this column of text has a value other than a word such as `n/a`."""
+
     def with_exact_numbers(
         self, layout: ChangeLayout, changes: list[Change], stage: Stage | None
     ) -> ChangeLayout:

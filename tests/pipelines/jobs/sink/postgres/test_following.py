@@ -222,7 +222,7 @@ def test_only_a_declaration_changes_between_text_and_numbers(
     table: Table, is_upsert: bool, flushes: list[list[int]]
 ) -> None:
     table.mode = ("--upsert",) if is_upsert else ()
-    columns = {"word": ["n/a", 5, "great"], "gap": [5, "n/a", "great"], "n": [5, 6, "great"]}
+    columns = {"word": ["good", 5, "great"], "gap": [5, "n/a", "great"], "n": [5, 6, "great"]}
     rows = [{"id": at} | {name: each[at] for name, each in columns.items()} for at in range(3)]
     notes = ""
     for flush in [[0], *flushes]:
@@ -230,22 +230,28 @@ def test_only_a_declaration_changes_between_text_and_numbers(
         notes += table.follow(*records, status=int(2 in flush)).notes
     assert "'n/a' in gap, which is null among numbers" in notes
     for status in (1, 0):
-        assert table.values("word") == {0: "n/a", 1: "5"}
+        assert table.values("word") == {0: "good", 1: "5"}
         table.follow(options=re.findall(r"--types\s+\w+=string", table.notes)[-1], status=status)
-    assert table.values("word") == {0: "n/a", 1: "5", 2: "great"}
+    assert table.values("word") == {0: "good", 1: "5", 2: "great"}
     assert table.values("gap") == {0: "5", 1: None, 2: "great"}
     assert table.values("n") == {0: "5", 1: "6", 2: "great"}
 
 
 @only_sinks
 @pytest.mark.parametrize("is_upsert", [True, False], ids=["upsert", "append"])
-def test_a_declaration_makes_stored_words_for_no_value_null(table: Table, is_upsert: bool) -> None:
+def test_a_sink_stops_before_numbers_after_words_for_no_value(
+    table: Table, is_upsert: bool
+) -> None:
     table.mode = ("--upsert",) if is_upsert else ()
-    for key, n in enumerate(["n/a", 9]):
-        table.follow(Record({"id": key, "n": n}, key=str(key)))
-    assert table.values() == {0: "n/a", 1: "9"}
-    (advice,) = re.findall(r"--types\s+n=double", table.notes)
-    assert table.follow(options=advice).values() == {0: None, 1: 9}
+    values = zip(["n/a", "", 2**60 + 1, 10.5], ["NA", "NA", "NA", 7], strict=True)
+    rows = [{"id": at, "n": n, "code": code} for at, (n, code) in enumerate(values)]
+    first, *later = (Record(row, key=str(row["id"]), partition=0) for row in rows)
+    assert table.follow(first).follow(*later, status=1).values() == {0: "n/a", 1: ""}
+    for_numbers = re.findall(r"--types '?(n=\w+(?:\(.*?\))?)", table.notes)[0]
+    table.follow(options=f"--types {for_numbers}", status=1)
+    table.follow(options=re.findall(r"--types code=\w+", table.notes)[-1])
+    assert table.values() == {0: None, 1: None, 2: 2**60 + 1, 3: 10.5}
+    assert table.values("code") == {0: "NA", 1: "NA", 2: "NA", 3: "7"}
 
 
 @only_arrow
