@@ -14,7 +14,7 @@ from raftlog import Admin, Record
 from raftlog.clients.children.mailbox import find_mailboxes
 from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
 from raftlog.testing import Cluster
-from tests.in_process import run_here
+from tests.in_process import outcome_of, run_here
 from tests.waiting import eventually
 
 
@@ -126,3 +126,23 @@ def test_a_pattern_fills_only_the_broken_table_again(
     assert "job all is running" in follow(failure, "refill")
     assert numbers_in(lake / "a") == numbers_in(lake / "b") == [1]
     assert [path.name[:6] for path in lake.glob("*_old_*")] == ["a_old_"]
+
+
+def test_a_sink_continues_with_the_type_that_it_advises(
+    cluster: Cluster, admin: Admin, file: Path
+) -> None:
+    def advice() -> list[str]:
+        words = " ".join(outcome_of("jobs", "describe", "rooms")[1].split())
+        return re.findall(r'("\S+") in `types` of the job.s file, and `raftlog jobs reload`', words)
+
+    cluster.create_topic("rooms", partitions=1)
+    admin.produce("rooms", ['{"n": 101}'])
+    table = file.with_name("rooms")
+    job = '[rooms]\nsink = "rooms"\ndelta = "rooms"\ninterval = 1'
+    reload(file, job)
+    eventually(lambda: numbers_in(table) == [101])
+
+    admin.produce("rooms", ['{"n": "12B"}'])
+    eventually(advice)
+    assert "job rooms is running" in reload(file, f"{job}\ntypes = {advice()[0]}")
+    eventually(lambda: list(map(str, numbers_in(table))) == ["101", "12B"])
