@@ -141,5 +141,5 @@ def test_two_sinks_race(example: Example, topic_with: Callable[..., str], admin:
         [1, 2, 3, 4, 4.5, 5],
         [3],
     )
-    example.sink(topic, "--types", "n=string", "--repair")
+    example.sink(topic, "--types", "n=json", "--repair")
     assert (example.column("_offset"), example.column("_offset", "_errors")) == (list(range(7)), [])

@@ -43,7 +43,7 @@ def test_each_record_is_appended_once(target: Target, database: Database) -> Non
     assert database.run("SELECT _offset FROM orders_errors ORDER BY 1") == [(2,)]
     target.sink(options="--types n=decimal(38,2)")
     assert database.run("SELECT _offset FROM orders_errors ORDER BY 1") == [(2,), (4,)]
-    assert "repaired 1 bad record" in target.sink(options="--types n=string --repair")
+    assert "repaired 1 bad record" in target.sink(options="--types n=json --repair")
     assert database.value("SELECT count(*) FROM orders") == 4
 
 
