@@ -79,6 +79,7 @@ class _Trial:
     load_bytes_per_s: int
     ends_ms: int
     has_failed: bool = False  # The writes were slow without the demoted brokers, too.
+    has_paused: bool = False  # Since that load was last slow, all writes have been quick.
 
     def is_about(self, load_bytes_per_s: int) -> bool:
         return SLOWER_FACTOR * load_bytes_per_s >= self.load_bytes_per_s
@@ -122,7 +123,8 @@ class Pace:
     def _may_demote(self, blamed: frozenset[NodeId], evidence: _Evidence, now_ms: int) -> bool:
         """True unless an earlier trial forbids the demotion. Begin a trial if it is one."""
         trial = self._trial
-        if trial is None or not trial.is_about(evidence.slow_load):
+        # The load that full links report swings widely, so a lighter one needs a pause before it.
+        if trial is None or (trial.has_paused and not trial.is_about(evidence.slow_load)):
             if evidence.has_slow_leader(blamed) and not evidence.has_comparable_load(blamed):
                 self._trial = _Trial(
                     blamed, evidence.slow_ms, evidence.slow_load, ends_ms=now_ms + TRIAL_MS
@@ -143,6 +145,7 @@ class Pace:
         limit_ms = trial.wait_ms // SLOWER_FACTOR
         quick_load = evidence.quick_load(limit_ms)
         is_due = now_ms >= trial.ends_ms
+        trial.has_paused |= evidence.longest_wait_without_ms(frozenset()) <= limit_ms
         if quick_load > trial.load_bytes_per_s or (is_due and trial.has_failed):
             self._trial = None
         elif is_due:
@@ -157,6 +160,7 @@ class Pace:
             if trial.has_failed and trial.is_about(evidence.slow_load):
                 trial.load_bytes_per_s = max(trial.load_bytes_per_s, evidence.slow_load)
                 trial.ends_ms = now_ms + MEMORY_MS
+                trial.has_paused = False
 
     def _newcomers(self, brokers: Sequence[Broker], now_ms: int) -> set[NodeId]:
         """Note the live brokers, and return those that have come within the last WINDOW_MS."""

@@ -447,6 +447,15 @@ def test_a_move_has_not_helped_if_the_waits_are_too_long_to_count_as_slow(wait_m
     assert cluster.leaders == [1, 2, 1]
 
 
+def test_a_load_that_seems_to_fall_while_the_links_stay_full_gets_no_second_trial():
+    cluster = BusyCluster()
+    cluster.narrow = {1, 2, 3}
+    cluster.run(60)
+    cluster.load_bytes //= 10
+    cluster.run(30)
+    assert cluster.leaders == [1, 2, 1]
+
+
 def test_followers_that_share_a_full_link_unequally_stay():
     cluster = BusyCluster()
     cluster.narrow = {1, 2, 3}
