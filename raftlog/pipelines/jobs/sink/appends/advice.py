@@ -44,15 +44,17 @@ def wrong_guess(
     *,
     for_all: Type,
     as_before: str | None,
+    keeps_spelling: bool = False,
 ) -> str:
     """Return why a sink stops at a value that a guessed type can't hold, and how to continue.
 
     The type `for_all` holds all values. The declaration `as_before` keeps the column as it is.
     """
+    declaration = declaration_of(place, for_all)
+    advice = option(declaration) if keeps_spelling else advice_for(layout, option, declaration)
     cause = (
         f"its value of {text_of_place(place)} does not fit the type that was guessed from "
-        f"earlier ones. To keep all values as {'JSON' if for_all == JSON else 'text'}: "
-        f"{advice_for(layout, option, declaration_of(place, for_all))}"
+        f"earlier ones. To keep all values as {'JSON' if for_all == JSON else 'text'}: {advice}"
     )
     if as_before is None:
         return cause

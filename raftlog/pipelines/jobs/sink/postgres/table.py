@@ -161,6 +161,9 @@ class PostgresTable(ChangeTable):
     def type_name_of(self, column: Column) -> str:
         return NUMERIC if column.kind == NUMBER else super().type_name_of(column)
 
+    def keeps_spelling(self, column: Column) -> bool:
+        return column.kind in (NUMBER, NUMERIC)
+
     def commit_layout(self, migration: Migration) -> None:
         self.store.write(self._output.state(), partial(self._alter, migration))
 

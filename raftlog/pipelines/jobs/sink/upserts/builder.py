@@ -172,9 +172,11 @@ class ChangeBuilder:
         declared = self._output.options.types.resolve(lambda: None)
         places = fractions_becoming_text(self._output.layout, declared)
         fields = {place[0] for place in places}
-        for field, name, *_ in self._output.changes_layout.columns:
-            if field in fields and self.table.has_column(name) and self.table.has_values(name):
-                raise lost_spelling(self._output.store.place, (field,))
+        for column in self._output.changes_layout.columns:
+            if column.field not in fields or self.table.keeps_spelling(column):
+                continue
+            if self.table.has_column(column.name) and self.table.has_values(column.name):
+                raise lost_spelling(self._output.store.place, (column.field,))
 
     def _warn_of_mixed(self, column: Column) -> None:
         if column.field not in self.declared:
@@ -400,6 +402,7 @@ class ChangeBuilder:
                     place,
                     for_all=pa.string(),
                     as_before=f"{text_of_place(place)}={self.table.type_name_of(column)}",
+                    keeps_spelling=self.table.keeps_spelling(column),
                 )
         return None
 

@@ -119,6 +119,13 @@ def table(request: pytest.FixtureRequest, cluster: Cluster, admin: Admin, tmp_pa
     return found
 
 
+def spelled(*values: str) -> list[Record]:
+    """Return plain records whose field `n` has these texts of JSON."""
+    return [
+        Record(f'{{"id": {at}, "n": {n}}}', key=str(at), partition=0) for at, n in enumerate(values)
+    ]
+
+
 def test_a_table_has_the_newest_row_of_each_key(table: Table) -> None:
     table.follow(*(change("r", key, n=0, partition=key % 2) for key in range(4)))
     assert table.values() == dict.fromkeys(range(4), 0)
@@ -169,25 +176,31 @@ def test_the_advice_that_keeps_the_type_keeps_exact_numbers(
     assert found == {0: "9007199254740993", 1: "9.99", 3: "1E-30"}
 
 
-@only_sinks
+@pytest.mark.parametrize("table", FORMATS, indirect=True)
 @pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
 def test_fractions_become_text_only_in_a_new_table(table: Table, mode: tuple[str, ...]) -> None:
     table.mode = mode
     values = ["101", "2.50", "2.0", "1e3", '"12B"']
-    records = [
-        Record(f'{{"id": {at}, "n": {n}}}', key=str(at), partition=0) for at, n in enumerate(values)
-    ]
+    records = spelled(*values)
     table.follow(*records[:-1]).follow(records[-1], status=1)
     (advice,) = set(re.findall(r"only a new table \(.*?\) with (--types n=\w+)", table.notes))
     assert "have lost their spelling" in table.follow(options=advice, status=1).notes
     assert table.values() == {0: 101, 1: 2.5, 2: 2, 3: 1000}
 
-    if isinstance(table.place, Lake):
-        table.place = Lake(table.form, table.place.path.with_name("new"))
-    else:
-        with table.place.server.connect(table.place.name) as connection:
-            connection.execute("DROP TABLE orders")
+    assert isinstance(table.place, Lake)
+    table.place = Lake(table.form, table.place.path.with_name("new"))
     assert list(table.follow(options=advice).values().values()) == [*values[:-1], "12B"]
+
+
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
+@pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
+def test_a_numeric_becomes_text_in_place(table: Table, mode: tuple[str, ...]) -> None:
+    table.mode = mode
+    *numbers, word = spelled("101", "2.0", "2.50", "1e3", '"12B"')
+    table.follow(*numbers).follow(word, status=1)
+    (advice,) = set(re.findall(r"as text: (--types n=\w+)", table.notes))
+    found = table.follow(options=advice).values()
+    assert list(found.values()) == ["101", "2.0", "2.50", "1000", "12B"]
 
 
 def test_a_string_among_guessed_objects_is_json(table: Table) -> None:
