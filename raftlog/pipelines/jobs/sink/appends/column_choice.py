@@ -166,7 +166,7 @@ class ColumnChoice:
             return None
         if not holds(pa.string(), misfit.value):  # Then no type holds it.
             return None
-        if self._is_number_after_words(misfit, rows):
+        if self._is_number_after_words(misfit, rows, row):
             cause = numbers_after_words(layout, self._reader.option, place, [misfit.value])
             return Conflict(row, cause)
         for_all = JSON if misfit.needed == JSON else pa.string()
@@ -247,7 +247,7 @@ class ColumnChoice:
         layout = before = self._reader.layout
         # Each attempt reads the column from the table, so similar misfits share one attempt.
         tried = set()
-        for _, part, misfit in misfits:
+        for row, part, misfit in misfits:
             fields = layout.fields_of(part)
             type_before = type_at(before.fields_of(part).type, misfit.place)
             is_unchanged = type_at(fields.type, misfit.place) == type_before
@@ -255,7 +255,7 @@ class ColumnChoice:
             if attempt in tried or not is_unchanged:
                 continue
             tried.add(attempt)
-            if part == "value" and self._is_number_after_words(misfit, rows):
+            if part == "value" and self._is_number_after_words(misfit, rows, row):
                 continue
             for wider_fields in widenings(fields, misfit):
                 wider = layout.with_fields(part, wider_fields)
@@ -265,17 +265,20 @@ class ColumnChoice:
         self._adopt(layout)
         return layout != before
 
-    def _is_number_after_words(self, misfit: Misfit, rows: pa.RecordBatch) -> bool:
+    def _is_number_after_words(self, misfit: Misfit, rows: pa.RecordBatch, row: int) -> bool:
         """True for a number in a column whose only text, also in `rows`, is words such as `n/a`."""
         fields = self._reader.layout.values
         place = misfit.place
         is_number = type(misfit.value) in (int, Raw) and not fields.has_schemas
         if not is_number or type_at(fields.type, place) != pa.string():
             return False
-        if not are_null_words([values_at(rows[self._column_of(place)], place[1:])]):
+        new = rows[self._column_of(place)]
+        if not are_null_words([values_at(new, place[1:])]):
             return False
         self._commit()
-        return are_null_words(self._stored_values(place))
+        earlier = values_at(new[:row], place[1:]).drop_null()
+        has_word = any(map(len, chain([earlier], self._stored_values(place))))
+        return has_word and are_null_words(self._stored_values(place))
 
     def _may_widen(self, wider: Layout, misfit: Misfit) -> bool:
         """In a large table, the sink stops at a schema's new type instead. That loses no record."""

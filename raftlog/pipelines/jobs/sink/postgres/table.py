@@ -22,7 +22,7 @@ from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.capture.connections import reason_of
 from raftlog.pipelines.tables.changes.change import NO_HORIZON, Change, Refusal, RowId
-from raftlog.pipelines.tables.changes.kinds import NUMBER, NUMERIC
+from raftlog.pipelines.tables.changes.kinds import NUMBER, NUMERIC, TEXT
 from raftlog.pipelines.tables.changes.layout import UNAVAILABLE, Column
 from raftlog.pipelines.tables.columns import KEY, PARTITION
 
@@ -160,6 +160,9 @@ class PostgresTable(ChangeTable):
 
     def type_name_of(self, column: Column) -> str:
         return NUMERIC if column.kind == NUMBER else super().type_name_of(column)
+
+    def is_text(self, name: str) -> bool:
+        return self._types.get(name, TEXT) == TEXT
 
     def keeps_spelling(self, column: Column) -> bool:
         return column.kind in (NUMBER, NUMERIC)

@@ -109,6 +109,10 @@ class ChangeTable(ABC):
         """Return the type for --types that keeps a guessed column as it is."""
         return name_of(arrow_type(column.arrow_kind))
 
+    def is_text(self, name: str) -> bool:
+        """False if the user has given this column of guessed text another type."""
+        return True
+
     def keeps_spelling(self, column: Column) -> bool:
         """True if this column of fractions can tell `2.5` from `2.50`."""
         return False

@@ -203,6 +203,22 @@ def test_a_numeric_becomes_text_in_place(table: Table, mode: tuple[str, ...]) ->
     assert list(found.values()) == ["101", "2.0", "2.50", "1000", "12B"]
 
 
+@only_sinks
+def test_a_column_of_text_without_values_takes_a_number(table: Table) -> None:
+    word, *later = spelled('"TIMEOUT"', "504", '"n/a"')
+    table.follow(word).follow(Record({"id": 0, "n": None}, key="0", partition=0))
+    assert table.follow(*later).values() == {0: None, 1: "504", 2: "n/a"}
+
+
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
+def test_an_own_column_of_integers_takes_a_number_after_a_word(table: Table) -> None:
+    assert isinstance(table.place, Database)
+    table.place.run("CREATE TABLE orders (id bigint, n integer)")
+    first, *later = spelled('""', '"n/a"', "7")
+    assert table.follow(first).follow(*later).values() == {0: None, 1: None, 2: 7}
+    assert "--types" not in table.notes
+
+
 def test_a_string_among_guessed_objects_is_json(table: Table) -> None:
     values = [{"a": 1}, "n/a", [2], '{"a": 1}', ""]
     records = [Record({"id": at, "n": n}, key=str(at), partition=0) for at, n in enumerate(values)]
