@@ -11,6 +11,7 @@ commit that is due waits for the rest of a large transaction of the source.
 from __future__ import annotations
 
 import time
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, cached_property, partial
 from itertools import chain
@@ -28,9 +29,10 @@ from raftlog.pipelines.tables.changes.arrow_rows import (
     retyped,
     table_of,
 )
-from raftlog.pipelines.tables.changes.change import DELETE, Change, RowId, completed
+from raftlog.pipelines.tables.changes.change import DELETE, PLAIN, Change, RowId, completed
 from raftlog.pipelines.tables.changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from raftlog.pipelines.tables.changes.open_decimals import (
+    NUMERIC_TEXT,
     holds,
     is_open_double,
     too_narrow,
@@ -102,13 +104,38 @@ class LakeTable(ChangeTable):
         if not narrow:
             return layout
         self._output.commit()  # The values in memory count, too.
+        forms = {change.form for change in changes if change.op == PLAIN}
+        guessed = {field for form in forms for field in form.guessed}
         wider = {
-            column: widened(
-                column, chain(values, chain.from_iterable(self._values_of(column, stage)))
-            )
+            column: self._widened(column, values, stage, is_guessed=column.field in guessed)
             for column, values in narrow.items()
         }
         return layout.replacing(wider)
+
+    def _widened(
+        self, column: Column, values: list[Any], stage: Stage | None, *, is_guessed: bool
+    ) -> Column:
+        """Return the type for new and stored values. Stored guessed numbers do not become text.
+
+        They have lost their spelling. So their column widens only for the values before the first
+        that needs text, and the sink stops at that one.
+        """
+
+        def stored() -> Iterator[Any]:
+            return chain.from_iterable(self._values_of(column, stage))
+
+        def wider(count: int) -> Column:
+            return widened(column, chain(values[:count], stored()))
+
+        def needs_text(count: int) -> bool:
+            return wider(count).held_as == NUMERIC_TEXT
+
+        for_all = wider(len(values))
+        may_be_text = not is_guessed or all(each is None for each in stored())
+        if may_be_text or for_all.held_as != NUMERIC_TEXT:
+            return for_all
+        count = bisect_left(range(1, len(values)), True, key=needs_text)
+        return column if holds(column, values[:count]) else wider(count)
 
     def _values_of(self, column: Column, stage: Stage | None) -> Iterator[list[Any]]:
         if isinstance(stage, LakeStage):

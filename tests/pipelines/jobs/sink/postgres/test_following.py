@@ -219,6 +219,21 @@ def test_an_own_column_of_integers_takes_a_number_after_a_word(table: Table) -> 
     assert "--types" not in table.notes
 
 
+@pytest.mark.parametrize("table", FORMATS, indirect=True)
+def test_a_sink_stops_before_a_number_that_would_make_its_decimals_text(table: Table) -> None:
+    values = ["2.0", str(2**53 + 1), THIRD, "1e40", "2.50"]
+    records = spelled(*values)
+    table.follow(*records[:2]).follow(*records[2:], status=1)
+    kept = {at: Decimal(n) for at, n in enumerate(values[:3])}
+    assert table.values() == kept
+    for_text, for_type = re.findall(r"--types '?(n=\w+(?:\(.*?\))?)", table.notes)[-2:]
+    assert table.follow(options=f"--types {for_type}").values() == kept | {3: None, 4: 2.5}
+
+    assert isinstance(table.place, Lake)
+    table.place = Lake(table.form, table.place.path.with_name("new"))
+    assert table.follow(options=f"--types {for_text}").values() == dict(enumerate(values))
+
+
 def test_a_string_among_guessed_objects_is_json(table: Table) -> None:
     values = [{"a": 1}, "n/a", [2], '{"a": 1}', ""]
     records = [Record({"id": at, "n": n}, key=str(at), partition=0) for at, n in enumerate(values)]
