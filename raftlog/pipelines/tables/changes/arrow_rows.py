@@ -20,7 +20,13 @@ from pyarrow import types
 from raftlog.base.text import exact_json
 from raftlog.base.text.times import fraction_of
 from raftlog.clients.records.formats.problems import Mismatch
-from raftlog.clients.records.formats.values import Cell, boolean_of, decimal_of, integer_of
+from raftlog.clients.records.formats.values import (
+    NOT_FINITE_NAMES,
+    Cell,
+    boolean_of,
+    decimal_of,
+    integer_of,
+)
 from raftlog.clients.records.schemas.declared_types import text_of_place
 
 from ..columns import KEY, OFFSET, PARTITION, TIMESTAMP, TIMESTAMP_TYPE
@@ -271,6 +277,17 @@ def retyped(
             reason = _reason(column, value, option)
             raise ValueError(f"a row in the table does not fit: {reason}") from None
     return pa.array(found, arrow_type(column.arrow_kind))
+
+
+def as_json(values: pa.ChunkedArray, old: Column) -> pa.Array:
+    """Convert the stored strings or numbers of plain JSON to JSON. There, NaN is a string."""
+
+    def convert(value: Any) -> str:
+        is_string = old.kind == kinds.TEXT or value in NOT_FINITE_NAMES
+        return exact_json.dumps(value).decode() if is_string else text_of(value)
+
+    found = map(_as_json_value, values.to_pylist())
+    return pa.array([None if each is None else convert(each) for each in found], pa.string())
 
 
 def _without_padding(value: Any) -> Any:

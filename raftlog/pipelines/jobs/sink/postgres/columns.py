@@ -185,7 +185,9 @@ class Columns:
             text = without_null_words(name, keeps_nan=column.kind != BIGINT)
         value = f"{text}::{wanted}"
         base, sizes, _ = parts_of(column.kind)
-        if actual == BIGINT and base == TIMESTAMPTZ and sizes:
+        if column.field in self._migration.quoted:
+            value = f"to_jsonb({name})"
+        elif actual == BIGINT and base == TIMESTAMPTZ and sizes:
             seconds = f"({name} * 1e-{sizes[0]}) || ' seconds'"
             value = f"timestamptz 'epoch' + ({seconds})::interval"
         elif actual == BIGINT and wanted == "date":

@@ -21,7 +21,7 @@ from raftlog.clients.records.schemas.declared_types import text_of_place
 from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
 from raftlog.pipelines.tables.changes.keyless import KeylessRows
-from raftlog.pipelines.tables.changes.kinds import BIGINT, JSONB, NUMBER, TEXT
+from raftlog.pipelines.tables.changes.kinds import BIGINT, DOUBLE, JSONB, NUMBER, NUMERIC, TEXT
 from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column, declared_kinds, is_of_kind
 from raftlog.pipelines.tables.changes.null_word_rows import UndecidedColumns, clear_null_words
 from raftlog.pipelines.tables.changes.parsing import horizon_after, obstacle, warn_of_deleted_start
@@ -122,8 +122,7 @@ class ChangeBuilder:
 
     def create(self) -> bool:
         self._parser.use(self.declared, has_fields=False)
-        sample = sample_of(self._cursor.scanner, self._cursor.topic.offsets, FIRST_SAMPLE)
-        changes = [change for raw in sample for change in self._parser.parse(raw)]
+        changes = self._sample()
         if not changes:
             return False
         if (problem := self.obstacle(changes[0])) is not None:
@@ -165,8 +164,34 @@ class ChangeBuilder:
         if not self.is_declared:
             self._warn_of_new_names(self._output.changes_layout)
             self._refuse_lost_spelling()
-            self.adopt(self._output.changes_layout.declaring(self.declared, self.table.NAMING))
+            changes = self._output.changes_layout.declaring(self.declared, self.table.NAMING)
+            self.migrate(self._output.layout._replace(changes=changes), self._fields_to_quote())
             self.is_declared = True
+
+    def _fields_to_quote(self) -> frozenset[str]:
+        """Return the fields of plain JSON that become JSON, and may have stored strings.
+
+        A string of a change event or of a schema is JSON text already. The table does not store
+        where its strings came from, so a sample of the topic decides.
+        """
+        fields = frozenset(
+            column.field
+            for column in self._output.changes_layout.columns
+            if column.kind in (TEXT, NUMBER, NUMERIC, DOUBLE)
+            if self.declared.get(column.field) == JSONB
+        )
+        if not fields or self._output.layout.origin is not None:
+            return frozenset()
+        self._parser.use({}, has_fields=False)  # A declared field does not count as guessed.
+        changes = self._sample()
+        self.use(self._output.layout, keeps_rows=True)
+        if any(each.op not in (PLAIN, TOMBSTONE) for each in changes if not each.error):
+            return frozenset()
+        return fields.difference(*(each.form.kinds.keys() - each.form.guessed for each in changes))
+
+    def _sample(self) -> list[Change]:
+        sample = sample_of(self._cursor.scanner, self._cursor.topic.offsets, FIRST_SAMPLE)
+        return [change for raw in sample for change in self._parser.parse(raw)]
 
     def _refuse_lost_spelling(self) -> None:
         declared = self._output.options.types.resolve(lambda: None)
@@ -196,7 +221,7 @@ class ChangeBuilder:
     def adopt(self, layout: ChangeLayout) -> None:
         self.migrate(self._output.layout._replace(changes=layout))
 
-    def migrate(self, layout: Layout) -> None:
+    def migrate(self, layout: Layout, quoted: frozenset[str] = frozenset()) -> None:
         """Commit a layout, unless the table has it already. Raises Overtaken."""
         if self._output.store.state is not None and layout == self._output.layout:
             return
@@ -209,7 +234,7 @@ class ChangeBuilder:
                 self._output.layout if self._output.store.state else Layout(), layout
             )
             self.use(layout, keeps_rows=self._output.store.state is not None)
-            self.table.commit_layout(migration)
+            self.table.commit_layout(migration._replace(quoted=quoted))
         self.warn_of(migration)
 
     def warn_of(self, migration: Migration) -> None:

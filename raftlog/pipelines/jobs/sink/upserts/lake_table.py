@@ -24,6 +24,7 @@ import pyarrow.compute as pc
 from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.tables.changes.arrow_rows import (
     arrow_type,
+    as_json,
     changes_of,
     convert_rows,
     retyped,
@@ -194,7 +195,7 @@ class LakeTable(ChangeTable):
         )
         is_new = self._store.state is None
         empty = table_of([], self._output.changes_layout)
-        if has_new_types or migration.dropped or migration.renamed:
+        if has_new_types or migration.quoted or migration.dropped or migration.renamed:
             self._output.layout = self._output.layout.rewritten()
             self._store.rewrite(self._output.state(), partial(self._migrated, migration))
         else:
@@ -216,9 +217,12 @@ class LakeTable(ChangeTable):
         rows = rows.select([name for name in rows.schema.names if name not in gone])
         rows = rows.rename_columns([names.get(name, name) for name in rows.schema.names])
         option = self._output.options.types.option
-        for _, column in migration.retyped:
+        for old, column in migration.retyped:
             name = name_of(column.name)
-            if name in rows.schema.names and rows[name].type != arrow_type(column.arrow_kind):
+            if name in rows.schema.names and column.field in migration.quoted:
+                index = rows.schema.get_field_index(name)
+                rows = rows.set_column(index, name, as_json(rows[name], old))
+            elif name in rows.schema.names and rows[name].type != arrow_type(column.arrow_kind):
                 index = rows.schema.get_field_index(name)
                 values = rows[name]
                 if values.type == pa.string() and not self._output.layout.origin:

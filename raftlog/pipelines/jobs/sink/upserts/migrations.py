@@ -21,6 +21,8 @@ class Migration(NamedTuple):
     relaxed: list[Column]  # Those that the source now allows to be null.
     key: list[str]  # The names that the columns of the source's key will have.
     is_key_new: bool  # True if the key has other columns, or was not known.
+    # The fields of plain JSON that become JSON. Their stored strings need quotes.
+    quoted: frozenset[str] = frozenset()
 
     @property
     def new_key(self) -> list[str]:

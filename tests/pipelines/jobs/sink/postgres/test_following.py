@@ -234,6 +234,34 @@ def test_a_sink_stops_before_a_number_that_would_make_its_decimals_text(table: T
     assert table.follow(options=f"--types {for_text}").values() == dict(enumerate(values))
 
 
+@only_sinks
+def test_stored_strings_of_plain_json_stay_strings_in_json(table: Table) -> None:
+    values = [("hi", 2.5), ("123", "NaN"), ('{"a": 1}', None), (None, 1), ("123", "NaN")]
+    rows = [{"id": at, "text": text, "n": n} for at, (text, n) in enumerate(values)]
+    *first, last = (Record(row, key=str(row["id"]), partition=0) for row in rows)
+    table.follow(*first, options="--types text=string")
+    table.follow(last, options="--types text=json,n=json")
+    for name in ("text", "n"):
+        found = table.values(name)
+        if table.form != "postgres":
+            found = {at: text and json.loads(text) for at, text in found.items()}
+        assert found == {row["id"]: row[name] for row in rows}
+
+
+@only_sinks
+@pytest.mark.parametrize("has_schema", [False, True], ids=["event", "schema"])
+def test_stored_json_text_of_a_database_gets_no_quotes(table: Table, has_schema: bool) -> None:
+    def record(key: int) -> Record:
+        if not has_schema:
+            return change("c", key, big="[1]", columns=None)
+        fields = [{"field": "id", "type": "int32"}, {"field": "big", "type": "string"}]
+        schema = {"type": "struct", "fields": fields}
+        return Record({"schema": schema, "payload": {"id": key, "big": "[1]"}}, key=str(key))
+
+    table.follow(record(0)).follow(record(1), options="--types big=json")
+    assert list(map(str, table.values("big").values())) == ["[1]", "[1]"]
+
+
 def test_a_string_among_guessed_objects_is_json(table: Table) -> None:
     values = [{"a": 1}, "n/a", [2], '{"a": 1}', ""]
     records = [Record({"id": at, "n": n}, key=str(at), partition=0) for at, n in enumerate(values)]
