@@ -27,10 +27,10 @@ from raftlog.clients.records.formats.values import (
     decimal_of,
     integer_of,
 )
+from raftlog.clients.records.schemas.declared_types import text_of_place
 
 from ..columns import KEY, OFFSET, PARTITION, TIMESTAMP, TIMESTAMP_TYPE
 from ..declared import as_option
-from ..formats.misfits import ROOMY_DECIMAL, declaration_of, holds
 from ..formats.simple_values import INT64, exact_double, fitting
 from ..formats.types import DECIMAL_DIGITS_MAX, Type
 from ..table import NO_TIME
@@ -166,8 +166,7 @@ def convert_rows(
 
 
 def _reason(column: Column, value: Any, option: Callable[[str], str]) -> str:
-    is_rounded = column.kind == kinds.DOUBLE and type(value) is int and holds(ROOMY_DECIMAL, value)
-    advice = option(declaration_of((column.field,), ROOMY_DECIMAL if is_rounded else pa.string()))
+    advice = option(f"{text_of_place((column.field,))}=string")
     return misfit_reason(column, arrow_type(column.arrow_kind), value, f"{advice} would keep it")
 
 

@@ -262,13 +262,6 @@ def test_stored_json_text_of_a_database_gets_no_quotes(table: Table, has_schema:
     assert list(map(str, table.values("big").values())) == ["[1]", "[1]"]
 
 
-@pytest.mark.parametrize("table", FORMATS, indirect=True)
-def test_a_long_that_a_declared_double_would_round_is_repaired_in_place(table: Table) -> None:
-    table.follow(*spelled("12", str(2**60 + 1)), options="--types n=double")
-    (advice,) = re.findall(r"; --types '(\S+)' would keep it", table.notes)
-    assert table.follow(options=f"--types {advice} --repair").values() == {0: 12, 1: 2**60 + 1}
-
-
 def test_a_string_among_guessed_objects_is_json(table: Table) -> None:
     values = [{"a": 1}, "n/a", [2], '{"a": 1}', ""]
     records = [Record({"id": at, "n": n}, key=str(at), partition=0) for at, n in enumerate(values)]
