@@ -165,7 +165,8 @@ class PostgresTable(ChangeTable):
         return self._types.get(name, TEXT) == TEXT
 
     def keeps_spelling(self, column: Column) -> bool:
-        return column.kind in (NUMBER, NUMERIC)
+        # The user may have made the column with another type.
+        return column.kind in (NUMBER, NUMERIC) and self._types.get(column.name, NUMERIC) == NUMERIC
 
     def commit_layout(self, migration: Migration) -> None:
         self.store.write(self._output.state(), partial(self._alter, migration))

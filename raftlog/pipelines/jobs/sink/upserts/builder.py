@@ -185,9 +185,26 @@ class ChangeBuilder:
         self._parser.use({}, has_fields=False)  # A declared field does not count as guessed.
         changes = self._sample()
         self.use(self._output.layout, keeps_rows=True)
-        if any(each.op not in (PLAIN, TOMBSTONE) for each in changes if not each.error):
+        records = [each for each in changes if not each.error and each.op != TOMBSTONE]
+        if not records:
+            self._refuse_strings_of_unknown_origin(fields)
+        forms = {each.form for each in records}
+        has_schemas = any(form.kinds.keys() - form.guessed - form.named for form in forms)
+        if has_schemas or any(each.op != PLAIN for each in records):
             return frozenset()
-        return fields.difference(*(each.form.kinds.keys() - each.form.guessed for each in changes))
+        return fields.difference(*(form.named for form in forms))
+
+    def _refuse_strings_of_unknown_origin(self, fields: Collection[str]) -> None:
+        for column in self._output.changes_layout.columns:
+            if column.field in fields and column.kind == TEXT and self._has_values(column):
+                raise ClientError(
+                    f"{self._output.store.place}: {column.field} can't become JSON yet, because "
+                    "the topic has no record that shows whether its stored strings are JSON text; "
+                    "repeat this when the topic has a record"
+                )
+
+    def _has_values(self, column: Column) -> bool:
+        return self.table.has_column(column.name) and self.table.has_values(column.name)
 
     def _sample(self) -> list[Change]:
         sample = sample_of(self._cursor.scanner, self._cursor.topic.offsets, FIRST_SAMPLE)
@@ -200,7 +217,7 @@ class ChangeBuilder:
         for column in self._output.changes_layout.columns:
             if column.field not in fields or self.table.keeps_spelling(column):
                 continue
-            if self.table.has_column(column.name) and self.table.has_values(column.name):
+            if self._has_values(column):
                 raise lost_spelling(self._output.store.place, (column.field,))
 
     def _warn_of_mixed(self, column: Column) -> None:

@@ -193,6 +193,17 @@ def test_fractions_become_text_only_in_a_new_table(table: Table, mode: tuple[str
 
 
 @pytest.mark.parametrize("table", ["postgres"], indirect=True)
+def test_an_own_numeric_with_a_scale_does_not_become_text(table: Table) -> None:
+    assert isinstance(table.place, Database)
+    table.place.run("CREATE TABLE orders (id bigint, n numeric(10,2))")
+    *numbers, word = spelled("2.5", "101", '"12B"')
+    table.follow(*numbers).follow(word, status=1)
+    assert "only a new table" in table.notes
+    table.follow(options="--types n=string", status=1)
+    assert table.values() == {0: Decimal("2.5"), 1: 101}
+
+
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
 @pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
 def test_a_numeric_becomes_text_in_place(table: Table, mode: tuple[str, ...]) -> None:
     table.mode = mode
@@ -258,7 +269,11 @@ def test_stored_json_text_of_a_database_gets_no_quotes(table: Table, has_schema:
         schema = {"type": "struct", "fields": fields}
         return Record({"schema": schema, "payload": {"id": key, "big": "[1]"}}, key=str(key))
 
-    table.follow(record(0)).follow(record(1), options="--types big=json")
+    table.follow(record(0))
+    table.admin.delete_records({(table.topic, number): "latest" for number in range(2)})
+    table.follow(options="--types big=json", status=1)
+    assert "repeat this when the topic has a record" in table.notes
+    table.follow(record(1), options="--types big=json")
     assert list(map(str, table.values("big").values())) == ["[1]", "[1]"]
 
 
