@@ -63,8 +63,9 @@ def noting_signals(*, with_hangup: bool = False) -> Iterator[Callable[[], bool]]
     """Yield a function that tells whether Ctrl-C or SIGTERM has arrived.
 
     The first signal raises nothing, so that the command can finish its work. Ctrl-C then interrupts
-    it, but SIGTERM does not, because a launcher may repeat it. A signal from before this context
-    counts, too, because its KeyboardInterrupt may have been dropped.
+    it, but SIGTERM does not, because a launcher may repeat it. That also holds after this context,
+    while the command ends. A signal from before this context counts, too, because its
+    KeyboardInterrupt may have been dropped.
 
     `with_hangup` treats a closed terminal like SIGTERM, except under `nohup`.
     """
@@ -79,6 +80,8 @@ def noting_signals(*, with_hangup: bool = False) -> Iterator[Callable[[], bool]]
         has_arrived = True
         _Received.first = _Received.first or number
         signal.signal(signal.SIGINT, before[signal.SIGINT])
+        if before[signal.SIGTERM] is _interrupt:
+            before[signal.SIGTERM] = received
 
     for number in numbers:
         signal.signal(number, received)

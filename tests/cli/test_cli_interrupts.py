@@ -83,6 +83,22 @@ def test_a_repeated_sigterm_lets_a_command_finish() -> None:
         assert outer.count == 0
 
 
+@pytest.mark.parametrize("is_repeated", [True, False])
+def test_only_a_first_sigterm_interrupts_a_command_after_its_work(is_repeated: bool) -> None:
+    program = f"""
+import signal
+from raftlog_cli.terminal.signals import noting_signals, raise_on_signals
+raise_on_signals()
+with noting_signals():
+    if {is_repeated}:
+        signal.raise_signal(signal.SIGTERM)
+signal.raise_signal(signal.SIGTERM)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=WAIT_S)
+    assert (done.returncode == 0) == is_repeated
+    assert (b"KeyboardInterrupt" in done.stderr) != is_repeated
+
+
 def test_ctrl_c_while_the_command_is_loaded_prints_nothing() -> None:
     program = """
 import os, signal, sys
