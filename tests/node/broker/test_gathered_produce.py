@@ -666,6 +666,8 @@ def test_a_shared_flush_begins_before_the_followers_are_answered(
             for broker in (leader, follower):
                 await broker.manager.wait_until_created()
             await leader.manager.append(T0, batch("a"), acks=-1, timeout_ms=60_000)
+            # A background flush may have overtaken this one. The next would have to wait for it.
+            await leader.manager._syncs.wait()
             purgatory = leader.fast_path._purgatory
             await until(lambda: len(purgatory) == 1)
 
