@@ -28,7 +28,7 @@ from raftlog.base.text.addresses import Server
 
 from .connecting import connect_to_any, open_connection
 from .deadlines import limited
-from .errors import ClientError, NoAnswer, Refused, Unreachable
+from .errors import ClientError, NoAnswer, Refused, Transient, Unreachable
 from .known_brokers import Address
 from .lookups import (
     GROUP,
@@ -138,7 +138,8 @@ class Brokers:
         """Send a request to one broker, or to any broker if `node_id` is None.
 
         Raises Unreachable, ClientError. If the request is not `repeatable`, a lost response raises
-        a plain ClientError. `retry` then does not resend it, because it may have been carried out.
+        Transient. `retry` then does not resend it, because it may have been carried out.
+        Long-running work tries again from its start, and so finds out.
         """
         if node_id is None:
             self._leave_stale_broker()
@@ -152,7 +153,7 @@ class Brokers:
             except Unreachable as error:
                 if repeatable:
                     raise
-                raise ClientError(f"{error}; the request may have been carried out") from None
+                raise Transient(f"{error}; the request may have been carried out") from None
 
     def pipeline(
         self,

@@ -84,6 +84,17 @@ def pipeline_on(servers: str) -> Iterator[Pipeline]:
         yield Pipeline(servers, admin, "clicks")
 
 
+@KINDS
+def test_a_lost_response_to_the_creation_of_the_target(
+    cluster: Cluster, pipeline: Pipeline, query, options, window_ms
+) -> None:
+    pipeline.send(*Clicks(1).take(50))
+    with cluster.lose_response("CreateTopics", topic=pipeline.target, times=1) as fault:
+        pipeline.run(query, *options)
+    assert fault.hits == 1
+    pipeline.assert_equal(query, window_ms)
+
+
 @pytest.mark.long
 @SENDS_SIGNALS
 @KINDS
