@@ -22,7 +22,8 @@ app = Application(
     loglevel="WARNING",
     processing_guarantee=guarantee,
     # After a kill -9 a new process takes over after seconds, and ends the old one's transaction.
-    consumer_extra_config={"session.timeout.ms": 6000},
+    # With the usual 3 s between heartbeats, one that is lost with a node would end that session.
+    consumer_extra_config={"session.timeout.ms": 6000, "heartbeat.interval.ms": 1000},
     producer_extra_config={"transactional.id": "quix"} if guarantee == "exactly-once" else {},
 )
 outputs = TopicConfig(num_partitions=2, replication_factor=3)
