@@ -79,9 +79,10 @@ def numbers_after_words(
         type_name = name_of(ROOMY_DECIMAL)
     field = text_of_place(place)
     return (
-        f"its value of {field} is a number, but earlier words such as 'n/a' have made the column "
-        "text, in which 9 is larger than 10. To make such words null, and each record bad that "
-        f"does not fit the type: {advice_for(layout, option, f'{field}={type_name}')}. "
+        f"its value of {field} is a number, but the column is text, in which 9 is larger than 10. "
+        "It has no values now, or only words such as 'n/a'. To make such words null, and each "
+        "record bad that does not fit the type: "
+        f"{advice_for(layout, option, f'{field}={type_name}')}. "
         f"To keep all values as text: {option(declaration_of(place, pa.string()))}"
     )
 

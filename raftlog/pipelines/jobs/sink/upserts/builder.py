@@ -95,7 +95,7 @@ class ChangeBuilder:
         self.has_met_compaction = False
         self._on_null_word = null_word_warner(self._cursor.topic.name, output.warn)
         self._mixed_fields: set[str] = set()  # Those that have had a warning.
-        self._text_fields: set[str] = set()  # Those that are not text only because of `n/a`.
+        self._text_fields: set[str] = set()  # Those with other text than words such as `n/a`.
         self._keyless_rows: KeylessRows | None = None  # None until a change needs them.
         self.bad_row_ids: Callable[[], Iterable[RowId]] = tuple  # A copy sets this.
         output.layout = Layout(may_widen=True, changes=ChangeLayout(output.options.upserts))
@@ -272,7 +272,8 @@ class ChangeBuilder:
                 for index, each in enumerate(changes)
                 if each.op == PLAIN and each.form.kinds.get(column.field) in (BIGINT, NUMBER)
             }
-            if numbers and self._follow_words(column, changes, numbers.keys()):
+            others = (each for index, each in enumerate(changes) if index not in numbers)
+            if numbers and not self._has_text(column, others):
                 stops[min(numbers)] = numbers_after_words(
                     self._output.layout,
                     self._option,
@@ -288,22 +289,17 @@ class ChangeBuilder:
                 )
         return stops
 
-    def _follow_words(
-        self, column: Column, changes: list[Change], numbers: Collection[int]
-    ) -> bool:
-        """True if the numbers at these indexes follow a word such as `n/a`, and no other text."""
+    def _has_text(self, column: Column, changes: Iterable[Change]) -> bool:
+        """True if these changes or the table have other text than words such as `n/a`."""
         if column.field in self._text_fields:
-            return False
-        values = [each.row.get(column.field) for each in changes]
-        others = (each for index, each in enumerate(values) if index not in numbers)
-        if all(each is None or is_null_word(each) for each in others):
+            return True
+        values = (each.row.get(column.field) for each in changes)
+        if all(each is None or is_null_word(each) for each in values):
             self._output.commit()  # The values in memory count, too.
-            lacks_text = self.table.has_column(column.name) and not self.table.has_text(column.name)
-            has_new_word = any(each is not None for each in values[: min(numbers)])
-            if lacks_text and (has_new_word or self.table.has_values(column.name)):
-                return True
+            if self.table.has_column(column.name) and not self.table.has_text(column.name):
+                return False
         self._text_fields.add(column.field)
-        return False
+        return True
 
     def grown(self, changes: list[Change]) -> ChangeLayout:
         """Return the layout for these changes. A copy keeps the columns of its definition."""

@@ -215,10 +215,13 @@ def test_a_numeric_becomes_text_in_place(table: Table, mode: tuple[str, ...]) ->
 
 
 @only_sinks
-def test_a_column_of_text_without_values_takes_a_number(table: Table) -> None:
-    word, *later = spelled('"TIMEOUT"', "504", '"n/a"')
+@pytest.mark.parametrize(("choice", "values"), [(-2, [9, 100]), (-1, ["9", "100"])])
+def test_a_column_of_text_without_values_stops_at_a_number(table: Table, choice, values) -> None:
+    word, *later = spelled('"n/a"', "9", "100")
     table.follow(word).follow(Record({"id": 0, "n": None}, key="0", partition=0))
-    assert table.follow(*later).values() == {0: None, 1: "504", 2: "n/a"}
+    assert table.follow(*later, status=1).values() == {0: None}
+    advice = re.findall(r"--types n=\w+", table.notes)[choice]
+    assert table.follow(options=advice).values() == dict(enumerate([None, *values]))
 
 
 @pytest.mark.parametrize("table", ["postgres"], indirect=True)
