@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.base.config.successors import NO_TIME_LIMIT, RETENTION_LIMITS, TIME_LIMITS
@@ -55,7 +56,6 @@ from .target_topics import (
     create_topic,
     ensure_targets,
     refuse_itself,
-    set_configs,
 )
 from .transactions import Destination, Inherited, TopicWriter
 
@@ -161,10 +161,10 @@ class NewOffsets:
         if is_matched and cluster_id_of(self._brokers) == topic.cluster_id:
             return Obstacle(f"the copy {name} would be copied again; give it to --exclude")
         configs = self._configs.begin(name, self._wanted_configs(topic))
-        if error := create_topic(self._brokers, name, topic.partition_count, configs, like=topic):
+        create = partial(create_topic, self._brokers, name, topic.partition_count, like=topic)
+        # An older Kafka refuses ANY_TIME.
+        if error := create(ANY_TIME | configs) and create(configs):
             return error
-        limits = {key: configs.get(key, value) for key, value in ANY_TIME.items()}
-        set_configs(self._brokers, name, limits)  # An older Kafka refuses this.
         if self._options.into is not None:
             kept = ", ".join(f"{key}={configs.get(key, -1)}" for key in RETENTION_LIMITS)
             self._say(LogOnly(f"created {name}, with {kept} for all its sources"))

@@ -363,7 +363,6 @@ class Target(Output):
             if self.is_view:  # Its rows must not outlive those of a captured table.
                 configs[PERIOD] = str(PERIOD_MS_DEFAULT)
             target_topic.create(self._client, self._name, len(source.offsets), configs, self._say)
-            target_topic.allow_any_timestamp(self._client, self._name)
             if self.has_own_times:
                 self._say(f"{self._name} has no retention.ms, since its rows may have old times")
         found = self._client.topic_configs(self._name)
@@ -438,7 +437,6 @@ class Target(Output):
             unlimited = {"retention.ms": "-1", "retention.bytes": "-1", "cleanup.policy": "delete"}
             configs = {SIZE_LIMIT: str(size_limit), **unlimited}
             target_topic.create(self._client, self._set_aside.topic, 1, configs, self._say)
-            target_topic.allow_any_timestamp(self._client, self._set_aside.topic)
             self._set_aside.refresh()
 
         if records:

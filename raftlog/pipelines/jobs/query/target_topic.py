@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from raftlog.base.config.successors import NO_TIME_LIMIT, TIME_LIMITS
@@ -60,12 +61,6 @@ def raise_limit(client: TableClient, name: str, size_bytes: int) -> bool:
     return errors[topic] is None
 
 
-def allow_any_timestamp(client: TableClient, name: str) -> None:
-    """A source may have records from the future. Kafka before 3.6 refuses these configs."""
-    limits = [Change(key, SET, NO_TIME_LIMIT) for key in TIME_LIMITS]
-    alter_configs(client.brokers, {Resource(TOPIC, name): limits})
-
-
 def create(
     client: TableClient,
     name: str,
@@ -75,7 +70,10 @@ def create(
 ) -> None:
     """Create a topic, and wait until the brokers know it. Raises ClientError."""
     brokers = client.brokers
-    error = create_if_missing(brokers, name, partitions=partition_count, configs=configs)
+    create_with = partial(create_if_missing, brokers, name, partitions=partition_count)
+    # A source may have records from the future. Kafka before 3.6 refuses these configs.
+    any_time = dict.fromkeys(TIME_LIMITS, NO_TIME_LIMIT)
+    error = create_with(configs={**configs, **any_time}) and create_with(configs=configs)
     if isinstance(error, NotAuthorized):
         raise NotAuthorized(error.code, f"can't create the topic {name}: {error}")
     if error is not None:

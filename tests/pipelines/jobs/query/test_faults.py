@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.base.config.successors import NO_TIME_LIMIT
 from raftlog.clients.children.processes import raftlog_command
 from raftlog.pipelines.jobs.query import steps
 from raftlog.testing import Cluster
@@ -93,6 +94,8 @@ def test_a_lost_response_to_the_creation_of_the_target(
         pipeline.run(query, *options)
     assert fault.hits == 1
     pipeline.assert_equal(query, window_ms)
+    configs = pipeline.admin.describe_configs("topic", pipeline.target)
+    assert configs["message.timestamp.after.max.ms"].value == NO_TIME_LIMIT
 
 
 @pytest.mark.long
