@@ -166,7 +166,8 @@ class PostgresTable(ChangeTable):
 
     def keeps_spelling(self, column: Column) -> bool:
         # The user may have made the column with another type.
-        return column.kind in (NUMBER, NUMERIC) and self._types.get(column.name, NUMERIC) == NUMERIC
+        actual = self._types.get(column.name, NUMERIC)
+        return column.kind in (NUMBER, NUMERIC) and actual in (NUMERIC, TEXT)
 
     def commit_layout(self, migration: Migration) -> None:
         self.store.write(self._output.state(), partial(self._alter, migration))

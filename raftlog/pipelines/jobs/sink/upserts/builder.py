@@ -188,11 +188,13 @@ class ChangeBuilder:
         records = [each for each in changes if not each.error and each.op != TOMBSTONE]
         if not records:
             self._refuse_strings_of_unknown_origin(fields)
-        forms = {each.form for each in records}
-        has_schemas = any(form.kinds.keys() - form.guessed - form.named for form in forms)
-        if has_schemas or any(each.op != PLAIN for each in records):
+        if any(each.op != PLAIN for each in records):
             return frozenset()
-        return fields.difference(*(form.named for form in forms))
+        forms = {each.form for each in records}
+        if any(form.kinds.keys() - form.guessed - form.named for form in forms):
+            # A field that the sample lacks may be from an earlier schema.
+            fields &= {field for form in forms for field in form.guessed}
+        return fields.difference(*(form.kinds.keys() - form.guessed for form in forms))
 
     def _refuse_strings_of_unknown_origin(self, fields: Collection[str]) -> None:
         for column in self._output.changes_layout.columns:

@@ -263,6 +263,22 @@ def test_stored_strings_of_plain_json_stay_strings_in_json(table: Table) -> None
 
 
 @only_sinks
+def test_a_schema_without_the_field_leaves_its_strings_plain(table: Table) -> None:
+    schema = {"type": "struct", "fields": [{"field": "id", "type": "int32"}]}
+    table.follow(*spelled('"123"'), Record({"schema": schema, "payload": {"id": 9}}, key="9"))
+    found = table.follow(options="--types n=json").values()[0]
+    assert (found if table.form == "postgres" else json.loads(found)) == "123"
+
+
+@pytest.mark.parametrize("table", ["postgres"], indirect=True)
+def test_an_own_column_of_text_has_kept_the_spelling(table: Table) -> None:
+    assert isinstance(table.place, Database)
+    table.place.run("CREATE TABLE orders (id bigint, n text)")
+    table.follow(*spelled("2.50", "101"))
+    assert table.follow(options="--types n=string").values() == {0: "2.50", 1: "101"}
+
+
+@only_sinks
 @pytest.mark.parametrize("has_schema", [False, True], ids=["event", "schema"])
 def test_stored_json_text_of_a_database_gets_no_quotes(table: Table, has_schema: bool) -> None:
     def record(key: int) -> Record:
