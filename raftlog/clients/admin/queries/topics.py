@@ -47,9 +47,22 @@ def partition_count_of(brokers: Brokers, topic: str) -> int:
     return len(found.partitions)
 
 
-def create_if_missing(brokers: Brokers, name: str, **options: Any) -> Refused | None:
-    """Like `create_topics` for one topic, but it is no error if another client was faster."""
-    error = create_topics(brokers, [name], **options)[name]
+def create_if_missing(
+    brokers: Brokers,
+    name: str,
+    *,
+    configs: Mapping[str, str] | None = None,
+    optional_configs: Mapping[str, str] | None = None,
+    **options: Any,
+) -> Refused | None:
+    """Like `create_topics` for one topic, but it is no error if another client was faster.
+
+    `optional_configs` are left out if the cluster refuses them. `configs` override them.
+    """
+    both = {**(optional_configs or {}), **(configs or {})}
+    error = create_topics(brokers, [name], configs=both, **options)[name]
+    if optional_configs and error and error.code in (Code.INVALID_CONFIG, Code.POLICY_VIOLATION):
+        error = create_topics(brokers, [name], configs=configs, **options)[name]
     return None if isinstance(error, AlreadyExists) else error
 
 

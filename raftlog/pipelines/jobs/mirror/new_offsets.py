@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.base.config.successors import NO_TIME_LIMIT, RETENTION_LIMITS, TIME_LIMITS
@@ -161,9 +160,15 @@ class NewOffsets:
         if is_matched and cluster_id_of(self._brokers) == topic.cluster_id:
             return Obstacle(f"the copy {name} would be copied again; give it to --exclude")
         configs = self._configs.begin(name, self._wanted_configs(topic))
-        create = partial(create_topic, self._brokers, name, topic.partition_count, like=topic)
         # An older Kafka refuses ANY_TIME.
-        if error := create(ANY_TIME | configs) and create(configs):
+        if error := create_topic(
+            self._brokers,
+            name,
+            topic.partition_count,
+            configs,
+            like=topic,
+            optional_configs=ANY_TIME,
+        ):
             return error
         if self._options.into is not None:
             kept = ", ".join(f"{key}={configs.get(key, -1)}" for key in RETENTION_LIMITS)

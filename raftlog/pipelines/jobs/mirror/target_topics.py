@@ -63,6 +63,7 @@ def create_topic(
     configs: Mapping[str, str],
     *,
     like: SourceTopic | None = None,
+    optional_configs: Mapping[str, str] | None = None,
 ) -> ClientError | None:
     """Return the error, or None if the topic exists now. Raises ClientError.
 
@@ -75,7 +76,12 @@ def create_topic(
         if count >= like.replica_count and like.min_isr > 1:
             configs = {MIN_ISR: str(like.min_isr), **configs}
     error = create_if_missing(
-        brokers, name, partitions=partition_count, replication_factor=count, configs=configs
+        brokers,
+        name,
+        partitions=partition_count,
+        replication_factor=count,
+        configs=configs,
+        optional_configs=optional_configs,
     )
     return (
         None

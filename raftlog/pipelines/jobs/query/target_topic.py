@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from raftlog.base.config.successors import NO_TIME_LIMIT, TIME_LIMITS
@@ -13,13 +12,16 @@ from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.configs import SET, TOPIC, Change, Resource, alter_configs
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.topics import create_if_missing
+from raftlog.clients.connection.brokers import is_retriable
 from raftlog.clients.connection.errors import (
     InvalidArgument,
     NotAuthorized,
     NotFound,
+    Refused,
     Unreachable,
 )
 from raftlog.clients.connection.session import RETRY_PAUSE_S
+from raftlog.clients.records.batch_fetcher.leaders import PASSING_CODES
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.scan import Topic
@@ -70,12 +72,15 @@ def create(
 ) -> None:
     """Create a topic, and wait until the brokers know it. Raises ClientError."""
     brokers = client.brokers
-    create_with = partial(create_if_missing, brokers, name, partitions=partition_count)
     # A source may have records from the future. Kafka before 3.6 refuses these configs.
     any_time = dict.fromkeys(TIME_LIMITS, NO_TIME_LIMIT)
-    error = create_with(configs={**configs, **any_time}) and create_with(configs=configs)
-    if isinstance(error, NotAuthorized):
-        raise NotAuthorized(error.code, f"can't create the topic {name}: {error}")
+    error = create_if_missing(
+        brokers, name, partitions=partition_count, configs=configs, optional_configs=any_time
+    )
+    if error is not None and (
+        isinstance(error, NotAuthorized) or is_retriable(error, PASSING_CODES)
+    ):
+        raise Refused(error.code, f"can't create the topic {name}: {error}")
     if error is not None:
         raise InvalidArgument(f"can't create the topic {name}: {error}")
     say(f"created the topic {name}")

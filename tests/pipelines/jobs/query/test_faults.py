@@ -85,6 +85,19 @@ def pipeline_on(servers: str) -> Iterator[Pipeline]:
         yield Pipeline(servers, admin, "clicks")
 
 
+@pytest.mark.parametrize("error", ["INVALID_CONFIG", "REQUEST_TIMED_OUT", "NOT_CONTROLLER"])
+def test_only_refused_configs_get_a_target_without_limits_of_time(
+    cluster: Cluster, pipeline: Pipeline, error: str
+) -> None:
+    pipeline.send(*Clicks(1).take(5))
+    with cluster.fail("CreateTopics", topic=pipeline.target, error=error, times=1):
+        pipeline.run(SLOW)
+    limit = pipeline.admin.describe_configs("topic", pipeline.target)
+    assert (limit["message.timestamp.after.max.ms"].value == NO_TIME_LIMIT) != (
+        error == "INVALID_CONFIG"
+    )
+
+
 @KINDS
 def test_a_lost_response_to_the_creation_of_the_target(
     cluster: Cluster, pipeline: Pipeline, query, options, window_ms
