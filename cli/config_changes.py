@@ -9,10 +9,11 @@ import contextlib
 from collections.abc import Sequence
 from typing import Final
 
+from raftlog.base.dead_letters import TOPIC_NAME
 from raftlog.clients.admin.config_losses import archived_losses, record_losses
 from raftlog.clients.admin.configs import ConfigAdmin
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
+from raftlog.clients.admin.dead_letter_topics import dead_letter_problem
 from raftlog.clients.admin.queries.configs import (
     APPEND,
     DELETE,

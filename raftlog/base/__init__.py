@@ -6,9 +6,11 @@ reach a node. Each entry imports only from those below it in this list.
 protocol/        PURE: encodes and decodes API messages and record batches
 config/          the settings of a node, a topic and a group
 slices.py        splits long computations so that they do not block the event loop
+dead_letters.py  the name and the configs of a group's dead-letter topic
 environment.py   the interfaces to clock, random numbers, disk, object store and network
 background.py    background tasks, and the handling of their errors
 extras.py        optional packages, and the command that installs them
+state_topics.py  the topics that hold state, and the configs that they need
 backoff.py       exponential backoff for retries
 lateness.py      PURE: the age of a reader's oldest due record, and when that is a warning
 codes.py         the numbers of Kafka's APIs and errors

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import re
 import uuid
+import zlib
 from typing import Final, NamedTuple
 
 type NodeId = int
@@ -52,15 +53,6 @@ INTERNAL_TOPICS: Final = frozenset(
 BROKERS_TOPICS: Final = INTERNAL_TOPICS | {REMOTE_METADATA_TOPIC}
 # The default topic of the schema registry. For brokers, it is an ordinary topic.
 SCHEMAS_TOPIC: Final = "_schemas"
-# Why more partitions would break a topic for good. The topics of jobs are not among these, because
-# jobs name the partitions that they use.
-FIXED_PARTITIONS: Final = {
-    GROUP_METADATA_TOPIC: "groups would lose their offsets",
-    TRANSACTION_STATE_TOPIC: "producers would lose their transactions",
-    SHARE_STATE_TOPIC: "share groups would lose their progress",
-    REMOTE_METADATA_TOPIC: "brokers would not find the records in the archive",
-    SCHEMAS_TOPIC: "a schema registry needs it to have exactly one",
-}
 
 # Each job reports into the topic that has this prefix and the job's name.
 JOB_TOPIC_PREFIX: Final = "_jobs."
@@ -78,6 +70,7 @@ WORKER_MARK: Final = "raftlog work 1"  # An ordered worker adds more. See client
 # The rebalance timeout of a member for which its group must wait, however long that takes.
 ENDLESS_REBALANCE_MS: Final = 2**31 - 1
 SQL_MARK: Final = "raftlog sql"  # The metadata of a continuous query's offsets begins with this.
+OWN_MARKS: Final = (SINK_MARK, MIRROR_MARK, WORKER_MARK, SQL_MARK)
 # With the target of a query, these name its group, and the topic of the records that it sets aside.
 SQL_GROUP_PREFIX: Final = "sql-"
 STEP_HEADER: Final = "raftlog.step"  # Each row that a query writes has it.
@@ -114,6 +107,8 @@ LOCAL_CLUSTER_VARIABLE: Final = "STARTED_BY_RAFTLOG_UP"
 MACHINE_CONFIG_PREFIX: Final = "raftlog.machine.of."
 # The prefix of the cluster-wide broker configs that prove that the cluster owns its archive.
 CLAIM_CONFIG_PREFIX: Final = "archive.claim.token."
+# The config that says who has set `min.insync.replicas`. See node/core/controller/minimum_isr.py.
+AUTOMATIC_MINIMUM_CONFIG: Final = "raftlog.automatic.min.insync.replicas"
 
 # Reserved directory ids (KIP-858).
 DIRECTORY_MIGRATING: Final = NO_UUID
@@ -124,6 +119,11 @@ DIRECTORY_LOST: Final = uuid.UUID(int=2)
 CORDON_OF_LEAVING: Final = "*,*"
 # Kafka reserves the first 100 UUIDs. Topics and directories have others.
 RESERVED_UUIDS_MAX: Final = 100
+
+
+def is_hidden_config(name: str) -> bool:
+    """True for a config in which the cluster keeps a note for itself. Clients never see it."""
+    return name.startswith(CLAIM_CONFIG_PREFIX) or name == AUTOMATIC_MINIMUM_CONFIG
 
 
 def is_throwaway(group: str) -> bool:
@@ -164,6 +164,17 @@ def parse_uuid(text: str) -> uuid.UUID:
     if len(raw) != 16:
         raise ValueError(f"{text!r} is not a base64 uuid")
     return uuid.UUID(bytes=raw)
+
+
+GROUP_CHARACTERS_MAX: Final = 100  # Of a group's name, within the name of a topic.
+
+
+def unique_name(name: str, legal: str, length_max: int) -> str:
+    """Return the legal form of a name, with a checksum if that is not the whole name."""
+    if legal[:length_max] == name:
+        return name
+    checksum = f"-{zlib.crc32(name.encode()):08x}"
+    return legal[: length_max - len(checksum)] + checksum
 
 
 RETRY_TOPIC_PREFIX: Final = "retry."

@@ -5,6 +5,7 @@ from uuid import UUID
 
 import msgspec
 
+from raftlog.base.dead_letters import default_dead_letter_topic
 from raftlog.clients.records.dead_letters import names
 from raftlog.clients.records.dead_letters.letters import Position
 
@@ -20,6 +21,6 @@ def test_the_position():
 
 def test_the_names_under_which_it_is_found():
     assert names.POSITION_GROUP_SUFFIX == ".dead-letters"
-    assert names.default_dead_letter_topic("a.b") == "dlq.a.b"
+    assert default_dead_letter_topic("a.b") == "dlq.a.b"
     assert names.retry_topic("billing", "jobs") == "retry.billing.jobs"
     assert names.retry_topic("a.b", "jobs") == "retry.a-b-1eef715d.jobs"

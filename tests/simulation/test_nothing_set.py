@@ -117,6 +117,19 @@ def test_acks_1_is_refused_before_the_append_if_too_few_replicas_are_in_sync() -
     virtual_time.run(main())
 
 
+def test_a_topic_with_two_replicas_outlasts_one_of_them() -> None:
+    async def main() -> None:
+        cluster = OperatedCluster(nodes=3, voters=3, seed=1)
+        await cluster.run(1, 2, 3)
+        await cluster.create("orders", replicas=2)
+        await cluster.write("orders", b"first")
+        await cluster.stop(*followers(cluster))
+        await cluster.write("orders", b"second")
+        assert cluster.newest.broker_configs(1)["min.insync.replicas"] == "2"
+
+    virtual_time.run(main())
+
+
 def test_old_records_stay_until_the_files_choose_a_retention() -> None:
     async def main() -> None:
         cluster = OperatedCluster(nodes=1, voters=1, seed=1)

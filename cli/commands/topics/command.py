@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from raftlog.base.ids import MIRROR_SOURCE_CONFIG
+from raftlog.base.state_topics import deletion_warning
 from raftlog.clients.admin.arguments import names_of
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.partitions import find_topics, topics_of
@@ -288,7 +289,9 @@ def delete(session: CommandSession, names: TopicArguments, yes: YesOption = Fals
     failed: dict[str, ClientError] = {}
     with Brokers(session) as brokers:
         # Do not ask if none of the topics exists.
-        if topics_of(brokers.metadata(names), internal=True):
+        if found := topics_of(brokers.metadata(names), internal=True):
+            for warning in filter(None, map(deletion_warning, found)):
+                print_warning(f"raftlog: {warning}")
             confirm(f"Delete {', '.join(names)} with all records?", yes=yes)
         deleted = delete_topics(brokers, names, on_error=failed.__setitem__, warn=print_warning)
     return report(session, of_topics(deleted, failed), done="deleted")

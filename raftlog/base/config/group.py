@@ -13,9 +13,9 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.base.config.node import KEYS as SETTING_KEYS
 from raftlog.base.config.node import Settings
-from raftlog.base.config.share import offset_reset_problem
 from raftlog.base.config.streams import TASK_ASSIGNOR_NAMES
 from raftlog.base.config.types import ConfigKey, ConfigType
+from raftlog.base.dead_letters import LETTER_COPIES, TOPIC_NAME, default_dead_letter_topic
 from raftlog.base.errors import InvalidConfig
 
 
@@ -117,6 +117,8 @@ def _key(kind: str, name: str, doc: str) -> GroupKey:
         type=setting.type,
         default=setting.default,
         minimum=setting.minimum,
+        one_of=setting.one_of,
+        check=setting.check,
         doc=doc,
         setting=setting.name,
         minimum_setting=_limit(f"group.{kind}.min.{name}"),
@@ -178,22 +180,16 @@ SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
             "partition.max.record.locks",
             "The maximum number of delivered but unfinished records in one partition.",
         ),
-        GroupKey(
-            name="share.auto.offset.reset",
-            type=ConfigType.STRING,
-            default="latest",
-            doc=(
-                "Where the group begins to read a partition: earliest, latest, "
-                "or by_duration:PnDTnHnMn.nS before now."
-            ),
-            check=offset_reset_problem,
+        _key(
+            "share",
+            "auto.offset.reset",
+            "Where the group begins to read a partition: earliest, latest, "
+            "or by_duration:PnDTnHnMn.nS before now.",
         ),
-        GroupKey(
-            name="share.isolation.level",
-            type=ConfigType.STRING,
-            default="read_uncommitted",
-            one_of=("read_committed", "read_uncommitted"),
-            doc="Whether the group gets only the records of committed transactions.",
+        _key(
+            "share",
+            "isolation.level",
+            "Whether the group gets only the records of committed transactions.",
         ),
         GroupKey(
             name="share.renew.acknowledge.enable",
@@ -228,24 +224,24 @@ SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
             doc="The longest exponential wait of a released record.",
         ),
         GroupKey(
-            name="errors.deadletterqueue.topic.name",
+            name=TOPIC_NAME,
             type=ConfigType.STRING,
             default="",
             doc=(
-                "The dead-letter topic, for records that the group could not process. Default: "
-                "none."
+                "The dead-letter topic, for records that the group could not process. An empty "
+                "name means none. Default: dlq.GROUP, if group.share.dead.letters.enable is true."
             ),
             check=lambda name: (
                 "DLQ topic name must not start with '__'" if name.startswith("__") else None
             ),
         ),
         GroupKey(
-            name="errors.deadletterqueue.copy.record.enable",
+            name=LETTER_COPIES,
             type=ConfigType.BOOLEAN,
             default=False,
             doc=(
                 "Whether the dead-letter topic gets the records themselves, or only headers that "
-                "say where they are."
+                "say where they are. For dlq.GROUP, the default is group.share.dead.letters.enable."
             ),
         ),
     )
@@ -309,6 +305,22 @@ STREAMS_KEYS: Final[Mapping[str, GroupKey]] = {
     )
 }
 KEYS: Final[Mapping[str, GroupKey]] = {**CONSUMER_KEYS, **SHARE_KEYS, **STREAMS_KEYS}
+
+
+def dead_letter_defaults(
+    settings: Settings, group: str, overrides: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the defaults that depend on the group's name.
+
+    There are none if the group has chosen another topic than its default one.
+    """
+    if not settings.group_share_dead_letters_enable:
+        return {}
+    prefix = settings.errors_deadletterqueue_topic_name_prefix
+    topic = default_dead_letter_topic(group, prefix=prefix)
+    if overrides.get(TOPIC_NAME, topic).strip() != topic:
+        return {}
+    return {TOPIC_NAME: topic, LETTER_COPIES: "true"}
 
 
 def check_group_config(overrides: Mapping[str, str], settings: Settings) -> None:

@@ -35,6 +35,15 @@ FOR_SAFETY: Final[Mapping[str, KafkaDefault]] = {
     "offsets.retention.minutes": KafkaDefault(
         "10080", "A group that was stopped for more than a week resumes where it stopped."
     ),
+    "group.share.auto.offset.reset": KafkaDefault(
+        "latest", "A new share group gets the jobs that were sent before its first member joined."
+    ),
+    "group.share.isolation.level": KafkaDefault(
+        "read_uncommitted", "A share group runs no job of an aborted transaction."
+    ),
+    "group.share.dead.letters.enable": KafkaDefault(
+        "false", "A job that a share group gives up is kept in the topic `dlq.GROUP`."
+    ),
 }
 
 FOR_SPEED_AND_EASE: Final[Mapping[str, KafkaDefault]] = {

@@ -363,7 +363,7 @@ class Settings(ArchiveSettings):
     min_insync_replicas: int = setting(
         1,
         "The minimum size of the ISR for writes that are acknowledged. "
-        "Unless you set it, it follows auto.replication.factor.",
+        "Unless you set it, it follows auto.replication.factor, and lets one replica stop.",
         CLUSTER_WIDE,
         minimum=1,
     )
@@ -714,7 +714,10 @@ class Settings(ArchiveSettings):
     )
     transaction_state_log_min_isr: int = setting(
         2,
-        ("The min.insync.replicas of __transaction_state. It is capped at the number of replicas."),
+        (
+            "The min.insync.replicas of __transaction_state. It is capped at the number of "
+            "replicas, or at one less unless you set it."
+        ),
         minimum=1,
     )
     transaction_state_log_segment_bytes: int = setting(

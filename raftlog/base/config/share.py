@@ -85,6 +85,19 @@ class ShareSettings(SecuritySettings):
     )
 
     # Records
+    group_share_auto_offset_reset: str = setting(
+        "earliest",
+        "Where a share group begins to read a partition: earliest, latest, "
+        "or by_duration:PnDTnHnMn.nS before now.",
+        UpdateMode.CLUSTER_WIDE,
+        check=offset_reset_problem,
+    )
+    group_share_isolation_level: str = setting(
+        "read_committed",
+        "Whether a share group gets only the records of committed transactions.",
+        UpdateMode.CLUSTER_WIDE,
+        one_of=("read_committed", "read_uncommitted"),
+    )
     group_share_record_lock_duration_ms: int = setting(
         30000,
         (
@@ -137,7 +150,10 @@ class ShareSettings(SecuritySettings):
     )
     share_coordinator_state_topic_min_isr: Short = setting(
         2,
-        ("The min.insync.replicas of __share_group_state. It is capped at the number of replicas."),
+        (
+            "The min.insync.replicas of __share_group_state. It is capped at the number of "
+            "replicas, or at one less unless you set it."
+        ),
         minimum=1,
     )
     share_coordinator_state_topic_segment_bytes: int = setting(
@@ -164,6 +180,12 @@ class ShareSettings(SecuritySettings):
     )
 
     # Dead letters
+    group_share_dead_letters_enable: bool = setting(
+        True,
+        "Whether a share group that names no dead-letter topic gets dlq.GROUP, with copies of the "
+        "records. The first letter creates that topic.",
+        UpdateMode.CLUSTER_WIDE,
+    )
     errors_deadletterqueue_group_enable: bool = setting(
         False,
         "Whether topics may be used as dead-letter topics of share groups.",

@@ -25,7 +25,8 @@ Access    acls.py (acl_checks.py refuses rules without an effect), quotas.py, to
 
 connected.py      the base class of the families, and `connect`, which gives a tool one family
 arguments.py      validates the arguments that several families share
-bookkeeping.py    says which topics are raftlog's own, and which patterns read them
+share_defaults.py gives a new share group the safe settings, where the cluster's are Kafka's
+bookkeeping.py    says which patterns read raftlog's own topics
 choosing.py       validates node ids, reassignment plans and throttles
 checked_calls.py  validates flags and callbacks before every public method
 by_partition.py   the dict for results that have one entry for each partition

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.base.ids import TopicPartition
+from raftlog.base.state_topics import lacking_configs
 from raftlog.base.system.clocks import wall_ms
 from raftlog.base.text.display import counted
 from raftlog.clients.connection.brokers import Brokers
@@ -209,6 +210,8 @@ def _next_value(brokers: Brokers, config: Fields) -> str:
 
 def _losses_of(brokers: Brokers, topic: Fields, step: _Step) -> Iterator[str]:
     """Yield a line for each way in which the step makes records of the topic deletable."""
+    if lacking_configs(topic.name, step.before) and not lacking_configs(topic.name, step.after):
+        return  # The change gives a topic with state the configs that its owner relies on.
     partitions = [key for key, _ in partitions_in([topic])]
     is_tiered = step.before.get(TIERED) == "true"  # Then the sizes on the disks are too small.
     for why, age_ms, size_bytes in tightenings(step.before, step.after):

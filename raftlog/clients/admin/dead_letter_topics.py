@@ -4,6 +4,13 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from raftlog.base.dead_letters import (
+    BY_DEFAULT,
+    ENABLE,
+    KEEP_LETTERS,
+    TOPIC_NAME,
+    default_dead_letter_topic,
+)
 from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import NotFound
@@ -11,11 +18,8 @@ from raftlog.clients.connection.errors import NotFound
 from .queries.configs import BROKER, TOPIC, Resource, config_values
 from .queries.features import list_features
 
-TOPIC_NAME: Final = "errors.deadletterqueue.topic.name"
-ENABLE: Final = "errors.deadletterqueue.group.enable"
 PREFIX: Final = "errors.deadletterqueue.topic.name.prefix"
 AUTO_CREATE: Final = "errors.deadletterqueue.auto.create.topics.enable"
-KEEP_LETTERS: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
 KEEP_JOBS: Final = {**KEEP_LETTERS, "cleanup.policy": "delete"}
 SHARE_VERSION_MIN: Final = 2
 
@@ -26,6 +30,12 @@ class DeadLetterProblem(NamedTuple):
     reason: str
     command: str
     is_missing: bool = False
+
+
+def has_dead_letters(brokers: Brokers) -> bool:
+    """True if the cluster's share groups can write dead letters. Raises ClientError."""
+    levels = {feature.name: feature.level for feature in list_features(brokers)}
+    return (levels.get("share.version") or 0) >= SHARE_VERSION_MIN
 
 
 def dead_letter_problem(
@@ -40,14 +50,13 @@ def dead_letter_problem(
     def topics(verb: str, config: str) -> list[str]:
         return ["topics", verb, *map(str, with_options([topic], "--config", config))]
 
-    levels = {feature.name: feature.level for feature in list_features(brokers)}
-    if (levels.get("share.version") or 0) < SHARE_VERSION_MIN:
+    if not has_dead_letters(brokers):
         needed = f"share.version={SHARE_VERSION_MIN}"
         upgrade = ("cluster", "features", "upgrade", "--feature", needed)
         return problem(f"the cluster needs {needed}", *upgrade)
 
     broker = Resource(BROKER, str(min(brokers.node_ids(), default=0)))
-    settings = config_values(brokers, broker, [PREFIX, AUTO_CREATE])
+    settings = config_values(brokers, broker, [PREFIX, AUTO_CREATE, BY_DEFAULT])
     prefix = settings.get(PREFIX, "")
     if not topic.startswith(prefix):
         rename = ("configs", "set", "group", group, f"{TOPIC_NAME}={prefix}{topic}")
@@ -56,7 +65,10 @@ def dead_letter_problem(
     try:
         configs = config_values(brokers, Resource(TOPIC, topic), [ENABLE, "cleanup.policy"])
     except NotFound:
-        if settings.get(AUTO_CREATE) == "true":
+        is_default = topic == default_dead_letter_topic(group, prefix=prefix)
+        if settings.get(AUTO_CREATE) == "true" or (
+            is_default and settings.get(BY_DEFAULT) == "true"
+        ):
             return None
         missing = problem("it does not exist", *topics("create", f"{ENABLE}=true"))
         return missing._replace(is_missing=True)

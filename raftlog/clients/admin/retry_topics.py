@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import re
-import zlib
 from collections.abc import Iterable
 from typing import Final
 
-from raftlog.base.ids import DUE_MARK, RETRY_TOPIC_PREFIX, WAITING_MARK, retry_ending
+from raftlog.base.ids import (
+    DUE_MARK,
+    GROUP_CHARACTERS_MAX,
+    RETRY_TOPIC_PREFIX,
+    WAITING_MARK,
+    retry_ending,
+    unique_name,
+)
 from raftlog.base.text.shell import shell_command
 
-GROUP_CHARACTERS_MAX: Final = 100
 TOPIC_CHARACTERS_MAX: Final = 140  # With the prefix, this fits into the name of a topic.
 
 
@@ -18,14 +23,6 @@ def retry_prefix(group: str) -> str:
     """Return how the retry topics of a group begin, and those of no other group."""
     legal = re.sub(r"[^A-Za-z0-9_-]", "-", group)
     return f"{RETRY_TOPIC_PREFIX}{unique_name(group, legal, GROUP_CHARACTERS_MAX)}."
-
-
-def unique_name(name: str, legal: str, length_max: int) -> str:
-    """Return the legal form of a name, with a checksum if that is not the whole name."""
-    if legal[:length_max] == name:
-        return name
-    checksum = f"-{zlib.crc32(name.encode()):08x}"
-    return legal[: length_max - len(checksum)] + checksum
 
 
 def is_later_topic(group: str, topic: str) -> bool:

@@ -297,14 +297,12 @@ class Consumption:
         """Return a reader, which the caller must close. Raises Unreachable."""
         options = self._options
         if options.share_group is not None:
-            missing = set(self.topics) - {key.topic for key in self._partitions}
             return ShareReader(
                 self.session,
                 self.topics,
                 options.share_group,
                 events=events,
                 decode=decode,
-                late_topics=missing if options.follow else (),
                 client_id=options.behavior.member_client_id,
             )
         return Reader(

@@ -25,7 +25,10 @@ from raftlog.node.controller.leadership import PreferredLeaders
 from raftlog.node.controller.recovery import Recovery
 from raftlog.node.controller.timers import Timers
 from raftlog.node.core.controller import tokens
-from raftlog.node.core.controller.cluster_defaults import decide_cluster_defaults
+from raftlog.node.core.controller.cluster_defaults import (
+    decide_cluster_defaults,
+    decide_topic_defaults,
+)
 from raftlog.node.core.controller.features import decide_first_records
 from raftlog.node.core.controller.recovery import UNCLEAN, decide_elect_leaders, preview_elections
 from raftlog.node.core.decision import Deciding, Decision
@@ -221,8 +224,7 @@ class Controller:
             self._decisions.applied(self.image, record_count=len(batch.records), epoch=batch.epoch)
             self._leaders.follow(before, self.image, delta)
             self._recovery.follow(delta)
-            if delta.changed_brokers or (r.RESOURCE_BROKER, "") in delta.changed_configs:
-                self._store_defaults()
+            self._follow_with_defaults(delta)
             for line in log_lines(before, self.image, delta):
                 logger.info("%s", line)
         self._publish(delta)
@@ -288,7 +290,7 @@ class Controller:
                 at_once=False,
             )
 
-        self._store_defaults()
+        self._store_defaults(decide_cluster_defaults)
         self._fencing.begin(self.image)
         self._faults.begin()
         self._leaders.begin()
@@ -302,8 +304,16 @@ class Controller:
         self._fencing.end()
         self._decisions.end(reason)
 
-    def _store_defaults(self) -> None:
-        decide = partial(decide_cluster_defaults, settings=self._settings)
+    def _follow_with_defaults(self, delta: MetadataDelta) -> None:
+        if delta.changed_brokers or (r.RESOURCE_BROKER, "") in delta.changed_configs:
+            self._store_defaults(decide_cluster_defaults)
+            return
+        altered = (name for kind, name in delta.changed_configs if kind == r.RESOURCE_TOPIC)
+        if names := sorted(delta.changed_topics.union(altered)):
+            self._store_defaults(partial(decide_topic_defaults, names=names))
+
+    def _store_defaults(self, decider: Callable[..., Decision[r.MetadataRecord, None]]) -> None:
+        decide = partial(decider, settings=self._settings)
         if decide(self.image).records:
             self._timers.after(0, partial(self._decisions.submit_own, decide))
 

@@ -17,12 +17,15 @@ from msgspec.structs import replace
 
 from raftlog.base.config import ignored
 from raftlog.base.config.flushing import FLUSH, is_durable
+from raftlog.base.config.group import KEYS as GROUP_KEYS
 from raftlog.base.config.loading import PROVIDERS, load
 from raftlog.base.config.node import KEYS, Settings, key_of, listener_key
+from raftlog.base.config.topic import KEYS as TOPIC_KEYS
 from raftlog.base.config.types import text_of
 from raftlog.base.config.variables import variable_of
 from raftlog.base.errors import ApiError, ConfigError, RaftlogError
-from raftlog.base.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC
+from raftlog.base.grouping import grouped
+from raftlog.base.ids import METADATA_TOPIC, SHARE_STATE_TOPIC, is_hidden_config
 from raftlog.base.protocol.batches import decode_batch
 from raftlog.base.slices import at_once
 from raftlog.base.text.lists import join_list
@@ -60,7 +63,14 @@ OWN_SETTINGS: Final = (
     "listener.name.metrics.",
     "log.remote.storage.enable",
     "archive.",
+    "group.share.auto.offset.reset",
+    "group.share.isolation.level",
+    "group.share.dead.letters.enable",
 )
+OWN_GROUP_CONFIGS: Final = (
+    "share.release.backoff."  # Kafka 4.4 drops configs that it does not know.
+)
+NAMED_MAX: Final = 10
 # The settings that load plugins into Kafka, and what is lost without each. raftlog loads none.
 PLUGINS: Final[Mapping[str, str]] = {
     "principal.builder.class": (
@@ -149,7 +159,13 @@ def to_kafka(config: Path) -> Examined:
         node_id=identity.node_id,
         directories=_directories(settings),
         obstacles=(*in_files, *translation.obstacles, *gaps),
-        notes=(*left_out, *translation.notes, *later_gaps, *_mirrors(image)),
+        notes=(
+            *left_out,
+            *translation.notes,
+            *later_gaps,
+            *_mirrors(image),
+            *_configs_that_kafka_drops(settings, image),
+        ),
         settings=converted,
         text=in_ascii(edit_properties(_text(config), dict.fromkeys(texts) | converted)),
     )
@@ -179,6 +195,7 @@ def from_kafka(config: Path) -> Examined:
         )
         kept["allow.insecure.listeners"] = "true"
     notes += _without_effect({*settings.ignored, *_unknown_dynamic_configs(settings, image)})
+    notes += _configs_without_effect(image)
     notes += _unlimited_retention(settings, image)
     if "log.dirs" not in variables:
         kept["log.dirs"] = join_list(_directories(settings))
@@ -236,10 +253,47 @@ def _unknown_dynamic_configs(settings: Settings, image: MetadataImage) -> Iterat
     """Yield the names of this node's dynamic broker configs that raftlog does not use."""
     for resource in ("", str(settings.node_id)):
         for name in image.configs.get((r.RESOURCE_BROKER, resource), ()):
-            if name.startswith(CLAIM_CONFIG_PREFIX):
+            if is_hidden_config(name):
                 continue
             if name not in KEYS and listener_key(name) is None:
                 yield name
+
+
+def _configs_without_effect(image: MetadataImage) -> Iterator[str]:
+    """Yield a note for each config of topics or groups that raftlog does not know."""
+    for kind, noun, keys in (
+        (r.RESOURCE_TOPIC, "topic", TOPIC_KEYS),
+        (r.RESOURCE_GROUP, "group", GROUP_KEYS),
+    ):
+        for config, owners in _owners_by_config(image, kind).items():
+            if config not in keys and not is_hidden_config(config):
+                yield f"{config} has no effect in raftlog, but is set for {noun} {owners}"
+
+
+def _configs_that_kafka_drops(settings: Settings, image: MetadataImage) -> Iterator[str]:
+    """Yield notes about what share groups lose in Kafka."""
+    for config, owners in _owners_by_config(image, r.RESOURCE_GROUP).items():
+        if config.startswith(OWN_GROUP_CONFIGS):
+            yield f"Kafka 4.4 deletes {config} of group {owners}"
+    if SHARE_STATE_TOPIC in image.topics and settings.group_share_dead_letters_enable:
+        yield (
+            "in Kafka, a share group starts at the end, reads aborted records and keeps no dead "
+            "letters, unless its own configs say otherwise: see `raftlog docs work-queues`"
+        )
+
+
+def _owners_by_config(image: MetadataImage, kind: int) -> dict[str, str]:
+    """Return the names of the topics or groups that set each config, as text."""
+    owners = grouped(
+        (config, name)
+        for (its_kind, name), configs in sorted(image.configs.items())
+        if its_kind == kind and name != METADATA_TOPIC
+        for config in configs
+    )
+    return {
+        config: ", ".join(names[:NAMED_MAX]) + (" and more" if len(names) > NAMED_MAX else "")
+        for config, names in sorted(owners.items())
+    }
 
 
 def _unlimited_retention(settings: Settings, image: MetadataImage) -> Iterator[str]:

@@ -6,11 +6,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from raftlog.base.dead_letters import TOPIC_NAME
 from raftlog.base.ids import MIRROR_SOURCE_CONFIG, TopicPartition, is_waiting_topic
 from raftlog.base.protocol.letter_headers import failure_in
 from raftlog.clients.admin.configs import ConfigAdmin
 from raftlog.clients.admin.connected import connect
-from raftlog.clients.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
+from raftlog.clients.admin.dead_letter_topics import dead_letter_problem
 from raftlog.clients.admin.holdups import Holdup, Presence
 from raftlog.clients.admin.queries.configs import visible_configs
 from raftlog.clients.admin.queries.groups import (
@@ -101,7 +102,9 @@ def ordered_queues_of(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> Itera
         for name, group in pipeline.listed.items()
         if group.type == "consumer" or has_ordered_workers(pipeline.commits.get(name, {}).values())
     )
-    for name, configs in visible_configs(pipeline.brokers, "group", names, [TOPIC_NAME]).items():
+    # The default topic is only that of share groups.
+    own = visible_configs(pipeline.brokers, "group", names, [TOPIC_NAME], with_defaults=False)
+    for name, configs in own.items():
         is_stopped = pipeline.listed[name].state in WITHOUT_MEMBERS
         if is_stopped and _are_mirrors(facts, pipeline.groups[name].reads):
             continue

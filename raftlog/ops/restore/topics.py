@@ -28,7 +28,6 @@ from raftlog.node.core.archive.segments import ArchiveName
 from raftlog.node.core.archive.state import DeletedTopic, is_topic_name
 from raftlog.node.core.metadata.chosen_settings import DEFAULT_FACTOR
 from raftlog.node.core.metadata.entities import Topic
-from raftlog.node.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.ops.restore.metadata import NewTopic
 from raftlog.ops.restore.restore_points import At
@@ -95,12 +94,7 @@ def own_topic(
     """Return an internal topic as a broker creates it."""
     wanted = OWN_TOPICS[name](settings)
     factor = min(wanted.replication_factor, node_count)
-    configs = dict(wanted.configs)
-    if wanted.min_isr is not None:
-        configs |= {
-            MIN_ISR_CONFIG: str(min(wanted.min_isr, factor)),
-            "unclean.leader.election.enable": "false",
-        }
+    configs = wanted.configs(name, replica_count=factor)
     return NewTopic(name, topic_id, (factor,) * wanted.partition_count, configs)
 
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.base.protocol.batches import BatchHeader, Record, iterate_records
+from raftlog.base.state_topics import COMPACTED
 from raftlog.clients.admin.queries.topics import create_if_missing, partition_count_of
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
@@ -14,7 +15,7 @@ from raftlog.clients.connection.wire import check
 
 BATCH_BYTES_MAX: Final = 1 << 20
 TOPIC_CONFIGS: Final = {
-    "cleanup.policy": "compact",
+    **COMPACTED,
     "message.timestamp.type": "LogAppendTime",
     "segment.ms": str(24 * 3600 * 1000),  # Only closed segments are compacted.
 }

@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Any, Final, Literal, NamedTuple
 
+from raftlog.base.dead_letters import TOPIC_NAME
 from raftlog.base.errors import RaftlogError
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import (
@@ -31,8 +32,7 @@ from raftlog.base.ids import (
     is_throwaway,
 )
 from raftlog.base.protocol.acls import Operation
-from raftlog.clients.admin.bookkeeping import is_state_topic
-from raftlog.clients.admin.dead_letter_topics import TOPIC_NAME
+from raftlog.base.state_topics import state_of
 from raftlog.clients.admin.group_results import GroupSummary
 from raftlog.clients.admin.holdups import Holdup
 from raftlog.clients.admin.job_groups import job_kind
@@ -110,12 +110,12 @@ def group_kind(name: str, group_type: str | None, commits: Iterable[Commit]) -> 
 def _role_by_name(topic: str) -> Role:
     if topic.startswith(NAMED_BY_JOB):
         return Role("internal", topic.partition(".")[2])
-    return Role("internal" if is_state_topic(topic) else "plain")
+    return Role("internal" if state_of(topic) else "plain")
 
 
 def is_bookkeeping(topic: str) -> bool:
     """True for raftlog's state, and for the names that Kafka reserves for internal topics."""
-    return topic.startswith("__") or is_state_topic(topic)
+    return topic.startswith("__") or state_of(topic) is not None
 
 
 def has_ordered_workers(commits: Iterable[Commit]) -> bool:

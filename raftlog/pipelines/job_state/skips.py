@@ -12,10 +12,11 @@ from typing import Final
 
 import msgspec
 
+from raftlog.base.dead_letters import TOPIC_NAME
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Compression, Record
 from raftlog.base.system.clocks import monotonic_s, wall_ms
-from raftlog.clients.admin.dead_letter_topics import KEEP_JOBS, TOPIC_NAME
+from raftlog.clients.admin.dead_letter_topics import KEEP_JOBS
 from raftlog.clients.admin.holdups import Holdup
 from raftlog.clients.admin.queries.configs import Resource, config_values
 from raftlog.clients.admin.queries.groups import commits_of, describe_group

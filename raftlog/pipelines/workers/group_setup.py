@@ -15,23 +15,26 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
+from raftlog.base.dead_letters import (
+    ENABLE,
+    LETTER_BYTES_MAX,
+    LETTER_COPIES,
+    NEW_TOPIC_CONFIGS,
+    SIZE_LIMIT,
+    TOPIC_NAME,
+    default_dead_letter_topic,
+)
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import monotonic_s, wall_ms
 from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.admin.configs import Config, ConfigAdmin
-from raftlog.clients.admin.dead_letter_topics import (
-    ENABLE,
-    KEEP_LETTERS,
-    SHARE_VERSION_MIN,
-    TOPIC_NAME,
-    dead_letter_problem,
-)
+from raftlog.clients.admin.dead_letter_topics import SHARE_VERSION_MIN, dead_letter_problem
 from raftlog.clients.admin.job_groups import OTHER_GROUP, refuse_job_group
-from raftlog.clients.admin.queries.configs import RESOURCE_TYPES
 from raftlog.clients.admin.queries.features import list_features
 from raftlog.clients.admin.queries.groups import commits_of, describe_group
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.shares import ShareOffset, share_offsets
+from raftlog.clients.admin.share_defaults import ISOLATION, START, await_group_configs
 from raftlog.clients.admin.topics import TopicAdmin
 from raftlog.clients.connection.brokers import is_retriable
 from raftlog.clients.connection.deadlines import until
@@ -47,9 +50,7 @@ from raftlog.clients.connection.rights_advice import how_to_allow
 from raftlog.clients.connection.session import Session
 from raftlog.clients.connection.wire import check
 from raftlog.clients.records.batch_fetcher.leaders import PASSING_CODES
-from raftlog.clients.records.batch_fetcher.single_fetch import UNPACKED_BYTES_MAX
 from raftlog.clients.records.dead_letters.names import (
-    default_dead_letter_topic,
     due_topic,
     retry_topic,
     waiting_topic,
@@ -65,12 +66,8 @@ from . import logger
 from .delays import ATTEMPTS, FIRST_WAIT_MS, backoff_s, skips_waiting
 from .retention_log import RetentionLog
 
-START: Final = "share.auto.offset.reset"
-ISOLATION: Final = "share.isolation.level"
 LIMIT: Final = "share.delivery.count.limit"
 BACKOFF: Final = "share.release.backoff."
-LETTER_COPIES: Final = "errors.deadletterqueue.copy.record.enable"
-SIZE_LIMIT: Final = "max.message.bytes"
 AWAITED_MS: Final = 60_000  # `until_empty` waits for jobs that are due so soon after its start.
 LOSS_CHECK_S: Final = 5.0
 RENEWALS_FROM: Final = 2  # A version of ShareFetch.
@@ -259,7 +256,7 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             empty = "dead letters lack the job's key and value"
             own |= self._set(group, configs, {LETTER_COPIES: "true"}, empty, is_needed=True)
 
-        self._await_settings(group, own)
+        await_group_configs(self._brokers, group, own)
         if TOPIC_NAME not in configs:  # Such a Kafka has no dead letters, and no way to opt out.
             logger.warning("this cluster does not have %s, so %s", TOPIC_NAME, NO_LETTERS)
         elif letter_topic:
@@ -350,21 +347,17 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
 
     def prepare_letter_topic(self, topic: str) -> None:
         """Create a dead-letter topic, or make room for large jobs in one that exists."""
-        # The limit of the jobs' own topic is not enough, because they may be compressed there.
-        room = {SIZE_LIMIT: str(UNPACKED_BYTES_MAX)}
+        room = {SIZE_LIMIT: str(LETTER_BYTES_MAX)}
         (found,) = self._brokers.metadata([topic]).topics
         try:
             if not found.error_code:
                 with suppress(Refused):  # A worker needs no rights for this.
                     limit = self.describe_configs("topic", topic)[SIZE_LIMIT]
-                    if limit.source != "topic" and int(limit.value or 0) < UNPACKED_BYTES_MAX:
+                    if limit.source != "topic" and int(limit.value or 0) < LETTER_BYTES_MAX:
                         self.alter_configs("topic", topic, configs=room)
-                        logger.info("topic %s: set %s=%s", topic, SIZE_LIMIT, UNPACKED_BYTES_MAX)
+                        logger.info("topic %s: set %s=%s", topic, SIZE_LIMIT, LETTER_BYTES_MAX)
             elif self.create_topic(
-                topic,
-                partitions=1,
-                configs={ENABLE: True, **KEEP_LETTERS, **room},
-                if_not_exists=True,
+                topic, partitions=1, configs=NEW_TOPIC_CONFIGS, if_not_exists=True
             ):
                 logger.info("created the dead-letter topic %s", topic)
         except NotAuthorized as error:
@@ -389,28 +382,6 @@ class GroupSetup(ConfigAdmin, TopicAdmin):
             if isinstance(error.__context__, Unreachable):
                 raise Unreachable(str(error)) from None
             raise
-
-    def _await_settings(self, group: str, own: Mapping[str, str | None]) -> None:
-        """Wait until all brokers know the settings. One that does not would skip the first jobs."""
-        resource = {
-            "resource_type": RESOURCE_TYPES["group"],
-            "resource_name": group,
-            "configuration_keys": list(own),
-        }
-
-        def ask_all() -> None:
-            for node_id in self._brokers.node_ids():
-                try:
-                    answer = self._brokers.ask(
-                        ApiKey.DESCRIBE_CONFIGS, {"resources": [resource]}, node_id=node_id
-                    )
-                except Unreachable:
-                    continue
-                (result,) = answer.results
-                if any(own.get(each.name, each.value) != each.value for each in result.configs):
-                    raise Unreachable(f"broker {node_id} lacks the settings of group {group}")
-
-        self._brokers.retry(ask_all)
 
     def _advice_to_allow(self, *rights: str) -> str:
         allow = how_to_allow(self._brokers.session, *rights)

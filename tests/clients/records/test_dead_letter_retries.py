@@ -17,7 +17,7 @@ import pytest
 
 import raftlog
 from raftlog import Admin, ClientError, Record
-from raftlog.clients.admin.dead_letter_topics import ENABLE, TOPIC_NAME
+from raftlog.base.dead_letters import ENABLE, TOPIC_NAME
 from raftlog.clients.records.dead_letters.letters import OpenLetters
 from raftlog.clients.records.dead_letters.names import retry_topic
 from raftlog.clients.records.dead_letters.originals import ORIGIN_HEADERS
@@ -273,8 +273,9 @@ def test_a_topic_without_a_worker_in_a_running_group(
 @pytest.mark.parametrize("servers", ["raftlog"], indirect=True)
 def test_deleted_jobs_are_reported_even_if_the_group_wants_no_letters(queue: Queue) -> None:
     name = queue.name
+    queue.admin.produce(name, ["good", "bad"])
+    queue.take(name, 1, "accept")  # A reader would give a new group a dead-letter topic.
     queue.admin.alter_configs("group", name, unset=TOPIC_NAME)
-    queue.admin.produce(name, ["bad"])
     queue.take(name, 1, "reject")
     note = f"group {name} has given up 1 job without a dead letter"
     assert queue.findings() == []
@@ -284,7 +285,7 @@ def test_deleted_jobs_are_reported_even_if_the_group_wants_no_letters(queue: Que
     assert note not in str(queue.admin.diagnose().notes)
 
     queue.admin.produce(name, ["a", "b", "c"])
-    queue.run("topics", "delete-records", name, "--offset", "0=4", "--yes")
+    queue.run("topics", "delete-records", name, "--offset", "0=5", "--yes")
     assert queue.findings() == [f"group {name} has lost up to 3 jobs"]
     queue.admin.produce(name, ["new"])
     queue.take(name, 1, "accept")

@@ -224,7 +224,7 @@ def test_that_time_must_be_a_number(cluster: Cluster) -> None:
         next(admin.consume("t", group="g"))
 
 
-def test_a_lost_share_group_does_not_replay_a_topic_that_has_stayed(
+def test_a_share_group_that_exists_keeps_its_settings(
     cluster: Cluster, admin: Admin, recwarn: pytest.WarningsRecorder
 ) -> None:
     start = "share.auto.offset.reset"
@@ -240,15 +240,21 @@ def test_a_lost_share_group_does_not_replay_a_topic_that_has_stayed(
 
 
 @pytest.mark.filterwarnings("ignore:topic .* does not exist")
-def test_a_share_group_reads_a_late_topic_from_its_start_but_no_old_one(admin: Admin) -> None:
-    with closing(admin.consume("t", share_group="g", follow=True)) as records:
-        admin.create_topic("t", partitions=1)
-        admin.produce("t", ["first"])
-        with pytest.warns(RuntimeWarning, match="now has share.auto.offset.reset=earliest"):
-            assert next(records).value == b"first"
-    with pytest.warns(RuntimeWarning, match="may skip a topic's first records"):
-        list(admin.consume(["t", "late"], share_group="h", follow=True, count=0))
-    assert admin.describe_configs("group", "h")["share.auto.offset.reset"].value == "latest"
+def test_a_new_share_group_is_made_safe_on_a_cluster_with_kafkas_defaults(admin: Admin) -> None:
+    admin.create_topic("t")
+    admin.produce("t", ["waiting"])
+    with closing(admin.consume(["t", "late"], share_group="g", follow=True)) as records:
+        assert next(records).value == b"waiting"
+        admin.create_topic("late")
+        admin.produce("late", ["first"])
+        assert next(records).value == b"first"
+    configs = admin.describe_configs("group", "g")
+    assert {each.value for each in configs.values() if each.source == "group"} == {
+        "earliest",
+        "read_committed",
+        "dlq.g",
+        "true",
+    }
 
 
 def test_a_redelivery_keeps_the_schemas_but_another_record_at_its_offset_does_not() -> None:

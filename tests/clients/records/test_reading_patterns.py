@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog import Admin, NotFound
+from raftlog import Admin, NotFound, Record
 from raftlog.pipelines.jobs.sink.destinations import matching
 from raftlog.testing import Cluster
 from tests.waiting import WAIT_S
@@ -17,7 +17,7 @@ def test_consume() -> None:
     with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=WAIT_S) as admin:
         for topic in ALL:
             cluster.create_topic(topic)
-            admin.produce(topic, ["x"])
+            admin.produce(topic, [Record("x", key="k")])
         for pattern, expected in {
             "*": {"_mine", *OF_USERS},
             "?*e": {"_mine"},

@@ -22,8 +22,7 @@ from tests.waiting import catch_up, eventually
 pytestmark = pytest.mark.usefixtures("built_in_defaults")
 
 
-@pytest.mark.parametrize(("old_replicas", "minimum"), [(1, "2"), (2, "1")])
-def test_the_advice_of_the_doctor_raises_the_replication(old_replicas: int, minimum: str) -> None:
+def test_the_advice_of_the_doctor_raises_the_replication() -> None:
     with (
         Cluster(3, settings=cluster_settings(1)) as cluster,
         Admin(cluster.bootstrap_servers) as admin,
@@ -36,14 +35,16 @@ def test_the_advice_of_the_doctor_raises_the_replication(old_replicas: int, mini
             catch_up(cluster)
             return [note for note in admin.diagnose().notes if "replica" in note]
 
-        admin.create_topic("old", replication_factor=old_replicas)
+        admin.create_topic("old", replication_factor=2)
         (note,) = notes()
         assert "default.replication.factor is 1" in note
         run_here(*note.split("`")[1].split()[1:], "-b", cluster.bootstrap_servers)
         eventually(lambda: common().get("auto.replication.factor") == "3")
-        assert common()["min.insync.replicas"] == minimum
+        assert common()["min.insync.replicas"] == "2"
         admin.create_topic("new")
-        assert bool(notes()) == (minimum == "1")
+        assert not notes()
+        minimum = admin.describe_configs("topic", "old")["min.insync.replicas"]
+        assert (minimum.value, minimum.source) == ("1", "default")
         assert len(cluster.node(1).image.topics["new"].partitions[0].replicas) == 3
 
 

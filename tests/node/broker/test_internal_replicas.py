@@ -95,13 +95,6 @@ def test_missing_replicas_are_added_once_there_are_enough_brokers():
         == {0: {1, 2, 3}, 1: {1, 2, 3}}
         for topic in added
     )
-    (change,) = [
-        fields["resources"][0] for key, fields in asked if key == ApiKey.INCREMENTAL_ALTER_CONFIGS
-    ]
-    assert (change["resource_name"], change["configs"][0]["value"]) == (
-        TRANSACTION_STATE_TOPIC,
-        "2",
-    ), "it was created with min.insync.replicas=1"
 
 
 def test_nothing_is_changed_without_need():

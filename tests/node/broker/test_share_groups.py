@@ -267,7 +267,7 @@ def test_the_broker_limits_a_backoff(
         )
         overrides = {"share.release.backoff.mode": mode}
         check_group_config(overrides, settings)
-        found = config.share_config(settings, overrides, has_dead_letters=True)
+        found = config.share_config(settings, "g", overrides, has_dead_letters=True)
         assert found.rules.backoff == expected
         with pytest.raises(InvalidConfig, match=r"group\.share\.max\.release\.backoff\.ms"):
             check_group_config(overrides | {"share.release.backoff.ms": "5001"}, settings)

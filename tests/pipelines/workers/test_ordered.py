@@ -21,10 +21,10 @@ import pytest
 import raftlog
 from raftlog import Admin, ClientError, NotFound, Record, Refused, Reject
 from raftlog.base.codes import Code
+from raftlog.base.dead_letters import ENABLE, TOPIC_NAME
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import wall_ms
 from raftlog.clients.admin import holdups
-from raftlog.clients.admin.dead_letter_topics import ENABLE, TOPIC_NAME
 from raftlog.clients.admin.holdups import Holdup, Presence
 from raftlog.clients.admin.queries.groups import commit_offsets, commits_of
 from raftlog.clients.connection.brokers import Brokers

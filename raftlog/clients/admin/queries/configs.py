@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
+from raftlog.base.state_topics import config_problem
 from raftlog.base.text.numbers import config_value
 from raftlog.base.text.times import NUMBER_LENGTH_MAX
 from raftlog.clients.connection.brokers import Brokers, is_retriable
@@ -26,12 +27,13 @@ if TYPE_CHECKING:
 TOPIC: Final = "topic"
 BROKER: Final = "broker"
 CLIENT_METRICS: Final = "client-metrics"
+GROUP: Final = "group"
 RESOURCE_TYPES: Final[Mapping[str, int]] = {
     TOPIC: 2,
     BROKER: 4,
     "broker-logger": 8,
     CLIENT_METRICS: 16,
-    "group": 32,
+    GROUP: 32,
 }
 TYPE_NAMES: Final[Mapping[int, str]] = {code: name for name, code in RESOURCE_TYPES.items()}
 ALL_TYPES_VERSION: Final = 1  # Version 0 of ListConfigResources lists only client metrics.
@@ -53,7 +55,7 @@ SOURCES: Final[Mapping[int, str]] = {
     5: DEFAULT_SOURCE,
     6: "broker logger",
     7: "client metrics",
-    8: "group",
+    8: GROUP,
 }
 VALUE_TYPES: Final[Mapping[int, str]] = {
     1: "boolean",
@@ -183,7 +185,12 @@ def config_values(
 
 
 def visible_configs(
-    brokers: Brokers, kind: str, resources: Iterable[str], names: Sequence[str]
+    brokers: Brokers,
+    kind: str,
+    resources: Iterable[str],
+    names: Sequence[str],
+    *,
+    with_defaults: bool = True,
 ) -> dict[str, dict[str, str]]:
     """Return the values of topics or groups. One with an error has none. Raises ClientError."""
     wanted = [Resource(kind, name) for name in resources]
@@ -192,7 +199,11 @@ def visible_configs(
         some = wanted[first : first + RESOURCES_PER_REQUEST_MAX]
         for resource, found in describe_several(brokers, some, names, with_synonyms=False).items():
             configs = () if isinstance(found, ClientError) else found
-            values[resource.name] = {each.name: each.value for each in configs if each.value}
+            values[resource.name] = {
+                each.name: each.value
+                for each in configs
+                if each.value and (with_defaults or SOURCES.get(each.config_source) == kind)
+            }
     return values
 
 
@@ -268,9 +279,15 @@ def alter_configs(
     brokers: Brokers, changes: Mapping[Resource, Sequence[Change]], *, validate_only: bool = False
 ) -> dict[Resource, ClientError | None]:
     """Change configs. Returns the error of each resource, None for success."""
-    outcomes: dict[Resource, ClientError | None] = {}
-    for node_id in dict.fromkeys(resource.node_id for resource in changes):
-        chosen = [resource for resource in changes if resource.node_id == node_id]
+    # Apache Kafka and earlier releases would accept these.
+    outcomes: dict[Resource, ClientError | None] = {
+        resource: Refused(Code.INVALID_CONFIG, problem)
+        for resource, wanted in changes.items()
+        if resource.kind == TOPIC and (problem := _loss_of_state(resource.name, wanted))
+    }
+    allowed = [resource for resource in changes if resource not in outcomes]
+    for node_id in dict.fromkeys(resource.node_id for resource in allowed):
+        chosen = [resource for resource in allowed if resource.node_id == node_id]
         try:
             outcomes |= _alter_at(
                 brokers,
@@ -282,6 +299,16 @@ def alter_configs(
             outcomes |= dict.fromkeys(chosen, error)
     TopicChanges.note()
     return outcomes
+
+
+def _loss_of_state(topic: str, changes: Sequence[Change]) -> str | None:
+    """Return why a topic that holds state can't get these changes, or None."""
+    values = {
+        change.name: None if change.operation == DELETE else change.value
+        for change in changes
+        if change.operation != SUBTRACT
+    }
+    return config_problem(topic, values)
 
 
 def _alter_at(

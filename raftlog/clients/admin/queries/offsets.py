@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition
+from raftlog.base.state_topics import state_of
 from raftlog.clients.connection.brokers import RETRIABLE_CODES, Brokers, Leaders
 from raftlog.clients.connection.errors import ClientError, Refused
 from raftlog.clients.connection.lookups import EARLIEST as EARLIEST
@@ -212,11 +213,25 @@ def delete_records(
             node_id=node_id,
         )
         return {
-            key: _error_of_leader(item.error_code) or item.low_watermark
+            key: _error_of_deletion(key.topic, item.error_code) or item.low_watermark
             for key, item in partitions_in(answer.topics)
         }
 
     return brokers.ask_leaders(offsets, ask)
+
+
+def _error_of_deletion(topic: str, code: int) -> Refused | None:
+    """Return the error of a DeleteRecords answer, which has no message of its own."""
+    state = state_of(topic)
+    if state is not None and code in (Code.POLICY_VIOLATION, Code.INVALID_TOPIC_EXCEPTION):
+        return Refused(code, f"{topic} holds {state.holds}, so its records can't be deleted")
+    if code == Code.POLICY_VIOLATION:
+        return Refused(
+            code,
+            f"{topic} is compacted, so only compaction deletes its records; "
+            "add `delete` to its cleanup.policy first",
+        )
+    return _error_of_leader(code)
 
 
 def _error_of_leader(code: int) -> Refused | None:

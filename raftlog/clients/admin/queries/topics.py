@@ -8,7 +8,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.base.codes import ApiKey, Code
-from raftlog.base.ids import FIXED_PARTITIONS, TopicId, TopicPartition
+from raftlog.base.ids import TopicId, TopicPartition
+from raftlog.base.state_topics import state_of
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.connection.brokers import Brokers, is_retriable
@@ -140,9 +141,11 @@ def create_partitions(
     """
     # Apache Kafka and earlier releases would accept these.
     refused = {
-        name: Refused(Code.POLICY_VIOLATION, f"it can't get more partitions: {reason}")
-        for name, reason in FIXED_PARTITIONS.items()
-        if name in names
+        name: Refused(
+            Code.POLICY_VIOLATION, f"it can't get more partitions: {state.repartitioning}"
+        )
+        for name in names
+        if (state := state_of(name)) and state.repartitioning
     }
     allowed = [name for name in names if name not in refused]
     assignments = None if assignment is None else [{"broker_ids": nodes} for nodes in assignment]

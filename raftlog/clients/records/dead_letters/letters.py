@@ -15,13 +15,20 @@ from collections.abc import Callable, Iterator, Mapping
 import msgspec
 
 from raftlog.base.codes import Code
+from raftlog.base.dead_letters import TOPIC_NAME
 from raftlog.base.ids import TopicPartition
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.clients.admin.arguments import one_name
-from raftlog.clients.admin.dead_letter_topics import TOPIC_NAME
-from raftlog.clients.admin.queries.configs import Resource, config_values
+from raftlog.clients.admin.queries.configs import (
+    GROUP,
+    SOURCES,
+    Resource,
+    describe_configs,
+)
+from raftlog.clients.admin.queries.groups import SHARE, describe_group
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.shares import set_share_offsets, share_offsets
+from raftlog.clients.admin.queries.topics import partition_count_of
 from raftlog.clients.admin.retry_topics import retry_prefix
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import NotFound
@@ -41,10 +48,22 @@ class Position(msgspec.Struct):
     version: int = 1
 
 
+def letter_topic_of(brokers: Brokers, group: str) -> str:
+    """Return the dead-letter topic of a group, or an empty string. Raises ClientError."""
+    for config in describe_configs(brokers, Resource(GROUP, group), [TOPIC_NAME]):
+        topic: str = config.value or ""
+        if not topic or SOURCES.get(config.config_source) == GROUP:
+            return topic
+        # A broker names a default topic for any group, but only a share group uses it.
+        found = describe_group(brokers, group)
+        is_used = found.type == SHARE if found else partition_count_of(brokers, topic) > 0
+        return topic if is_used else ""
+    return ""
+
+
 def open_letters(brokers: Brokers, group: str) -> OpenLetters:
     """Return the open letters in a group's dead-letter topic. Raises ClientError."""
-    resource = Resource("group", one_name(group, "group"))
-    topic = config_values(brokers, resource, [TOPIC_NAME]).get(TOPIC_NAME)
+    topic = letter_topic_of(brokers, one_name(group, "group"))
     if not topic:
         raise NotFound(
             Code.RESOURCE_NOT_FOUND, f"group {group} has no dead-letter topic ({TOPIC_NAME})"

@@ -2,27 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
-from raftlog.base.ids import DUE_MARK, SKIPS_MARK, WAITING_MARK
+from raftlog.base.ids import DUE_MARK, SKIPS_MARK, WAITING_MARK, unique_name
 from raftlog.base.protocol.letter_headers import PREFIX
 from raftlog.clients.admin.retry_topics import (
-    GROUP_CHARACTERS_MAX,
     TOPIC_CHARACTERS_MAX,
     retry_prefix,
-    unique_name,
 )
 
 HEADER: Final = PREFIX
 POSITION_HEADER: Final = "__raftlog.retried"
 POSITION_GROUP_SUFFIX: Final = ".dead-letters"
-
-
-def default_dead_letter_topic(group: str) -> str:
-    """Return the dead-letter topic that `raftlog.work` gives a group: `dlq.GROUP`."""
-    legal = re.sub(r"[^A-Za-z0-9._-]", "-", group)
-    return f"dlq.{unique_name(group, legal, GROUP_CHARACTERS_MAX)}"
 
 
 def skip_topic(group: str) -> str:

@@ -21,6 +21,7 @@ from raftlog.clients.admin.queries.groups import SHARE, describe_group
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.shares import set_share_offsets, share_offsets
 from raftlog.clients.admin.queries.topics import create_if_missing
+from raftlog.clients.admin.share_defaults import START
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError, NotFound, Refused
 from raftlog.clients.connection.wire import check
@@ -34,7 +35,6 @@ from .originals import with_jobs
 # Batches are small, because a worker fetches a whole batch to get one job.
 BATCH_JOBS_MAX: Final = 100
 BATCH_BYTES_MAX: Final = 100_000
-OFFSET_RESET: Final = "share.auto.offset.reset"
 # An original may have been compressed, so its own topic's limit is not enough.
 # A letter counts as settled once its job is here, so time must not delete the job.
 TOPIC_CONFIGS: Final = {**KEEP_JOBS, "max.message.bytes": str(UNPACKED_BYTES_MAX)}
@@ -100,7 +100,7 @@ class Retry:
                 f"{key.topic}. With raftlog.work, allow it to read that topic, and restart it"
             )
 
-        reset = config_values(brokers, Resource("group", group))[OFFSET_RESET]
+        reset = config_values(brokers, Resource("group", group))[START]
         # An ordered worker reads a new topic from its start. If its group is gone, a start offset
         # would create a share group, which that worker can't join.
         needs_offset = described.type == SHARE if described else reset != "earliest"
@@ -116,7 +116,7 @@ class Retry:
         if members and reset == "latest":
             raise ClientError(
                 f"group {group} could skip the first jobs in {key.topic}: "
-                f"set its {OFFSET_RESET} to earliest, or stop its workers for this retry"
+                f"set its {START} to earliest, or stop its workers for this retry"
             )
 
         self._create(key.topic)

@@ -13,15 +13,14 @@ in between.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from raftlog.base.codes import Code
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.clients.admin.connected import connect
 from raftlog.clients.connection.brokers import Brokers
-from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.clients.connection.session import Session
 from raftlog.clients.records.record_reader.reader import POLL_S, SILENCE_S_MAX, Events
 from raftlog.clients.records.text.record_types import Consumed
@@ -32,7 +31,6 @@ if TYPE_CHECKING:
 ACCEPT: Final = "accept"
 RELEASE: Final = "release"
 REJECT: Final = "reject"
-START: Final = "share.auto.offset.reset"
 JOIN_S_MAX: Final = 15.0  # The longest wait for the first records.
 LOCK_S_MIN: Final = 1.0  # The shortest lock duration that a group can have.
 
@@ -48,10 +46,9 @@ class ShareReader:
         *,
         events: Events,
         decode: Callable[[Consumed], Consumed] | None,
-        late_topics: Collection[str] = (),
         client_id: str | None = None,
     ) -> None:
-        """Join the group. `late_topics` did not exist at the call. Raises Unreachable."""
+        """Join the group. Raises Unreachable."""
         # It imports the whole protocol, which --help does not need.
         from .share_fetcher import ShareFetcher
 
@@ -60,11 +57,7 @@ class ShareReader:
         self._group = group
         self._events = events
         self._decode = decode
-        if late_topics:
-            events.warn(
-                f"joining group {group}, "
-                + self._choose_start(lambda topic: topic.name not in late_topics)
-            )
+        self._prepare_if_new()
         self._join = partial(
             ShareFetcher, session, group, topics, on_outage=events.outage, client_id=client_id
         )
@@ -158,31 +151,34 @@ class ShareReader:
                 follow and error.code == Code.GROUP_ID_NOT_FOUND and self._fetcher.was_assigned
             ):
                 raise
-        start = self._choose_start(lambda topic: topic.topic_id in self._fetcher.topic_ids)
         self._events.warn(
-            f"group {self._group} no longer exists; joining it as a new group, {start}"
+            f"group {self._group} no longer exists; joining it as a new group, which starts at "
+            "the oldest record unless its share.auto.offset.reset says otherwise"
         )
+        self._prepare_if_new()
         self._fetcher.close()
         self._fetcher = self._join()
         return None
 
-    def _choose_start(self, is_old: Callable[[Any], bool]) -> str:
-        """Let the group read new topics from their start, and return a clause that says so."""
-        from raftlog.clients.admin.configs import ConfigAdmin
+    def _prepare_if_new(self) -> None:
+        """Give a new group the safe settings. A group that exists may be another program's."""
+        from raftlog.clients.admin.queries.cluster import is_raftlog
+        from raftlog.clients.admin.queries.groups import describe_group
+        from raftlog.clients.admin.share_defaults import prepare_new_group
 
-        try:
-            with Brokers(self._session) as brokers:
-                admin = connect(ConfigAdmin, brokers)
-                start = admin.describe_configs("group", self._group)[START]
-                if start.source == "group":
-                    return f"with its own {START}={start.value}"
-                # With `earliest`, the group could get all records of an old topic.
-                if any(map(is_old, brokers.metadata(self._topics).topics)):
-                    return f"which may skip a topic's first records unless its {START} is earliest"
-                admin.alter_configs("group", self._group, configs={START: "earliest"})
-        except ClientError as error:
-            return f"which may skip existing records, because {START} can't be set: {error}"
-        return f"which now has {START}=earliest, because its topics are new"
+        with Brokers(self._session) as brokers:
+            try:
+                if describe_group(brokers, self._group) is None:
+                    prepare_new_group(brokers, self._group)
+            except Unreachable:
+                raise
+            except ClientError as error:
+                # A member needs no right to see or change configs, and raftlog's defaults are safe.
+                if not (isinstance(error, NotAuthorized) and is_raftlog(brokers)):
+                    self._events.warn(
+                        f"group {self._group} may skip existing records, and keeps no dead "
+                        f"letters, because it can't be set up: {error}"
+                    )
 
     def _next(self, quiet_s_max: float, count_max: int | None) -> Delivery | None:
         """Return the next records, or None if the leaders have had none for `quiet_s_max`.

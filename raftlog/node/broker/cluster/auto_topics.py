@@ -25,6 +25,7 @@ from raftlog.node.broker.cluster.controller_channel import ControllerRequests
 from raftlog.node.broker.cluster.metadata import MetadataFollower
 from raftlog.node.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.node.core.controller.auto_replication import with_auto_replication
+from raftlog.node.core.controller.topics import default_partition_count
 from raftlog.node.core.coordinators.keys import partition_of
 from raftlog.node.core.metadata.entities import machine_count
 from raftlog.node.core.metadata.image import MetadataImage
@@ -196,19 +197,14 @@ class AutoTopics:
         if name not in OWN_TOPICS and self._before_creating_topics is not None:
             await self._before_creating_topics()
         settings = with_auto_replication(self._settings, self._metadata.image)
-        partition_count = settings.num_partitions
+        partition_count = default_partition_count(name, settings)
         replication_factor = settings.default_replication_factor
         configs: dict[str, str] = {}
         if name in OWN_TOPICS:
             topic = OWN_TOPICS[name](settings)
             partition_count = topic.partition_count
             replication_factor = await self._count_machines(topic.replication_factor)
-            configs = dict(topic.configs)
-            if topic.min_isr is not None:
-                configs |= {
-                    "min.insync.replicas": str(min(topic.min_isr, replication_factor)),
-                    "unclean.leader.election.enable": "false",
-                }
+            configs = topic.configs(name, replica_count=replication_factor)
         return {
             "name": name,
             "num_partitions": partition_count,

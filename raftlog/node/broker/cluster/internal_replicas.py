@@ -27,9 +27,8 @@ from raftlog.node.broker.cluster.metadata import MetadataFollower
 from raftlog.node.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.node.core.controller.auto_replication import with_auto_replication
 from raftlog.node.core.metadata.entities import machine_count
-from raftlog.node.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage, Topic
-from raftlog.node.core.metadata.records import RESOURCE_BROKER, RESOURCE_TOPIC
+from raftlog.node.core.metadata.records import RESOURCE_BROKER
 
 # Wait until the set of brokers has not changed for this long: several may start one after the
 # other.
@@ -125,11 +124,6 @@ class InternalReplicas:
         image = self._metadata.image
         topic = image.topics[name]
         former = len(topic.partitions[0].replicas)
-        min_isr = OWN_TOPICS[name](self._settings).min_isr
-
-        # The minimum ISR was lowered to the number of replicas when the topic was created.
-        if min_isr is not None and former < min_isr:
-            await self._set_min_isr(name, min(min_isr, factor))
 
         partitions = [
             {"partition_index": number, "replicas": replicas}
@@ -145,16 +139,6 @@ class InternalReplicas:
         )
         _check(answer, *(result for response in answer.responses for result in response.partitions))
         logger.info("%s gets %d replicas instead of %d", name, factor, former)
-
-    async def _set_min_isr(self, name: TopicName, minimum: int) -> None:
-        """Raises ApiError."""
-        change = {"name": MIN_ISR_CONFIG, "config_operation": 0, "value": str(minimum)}
-        resource = {"resource_type": RESOURCE_TOPIC, "resource_name": name, "configs": [change]}
-        fields = {"resources": [resource], "validate_only": False}
-        answer = await self._channel.request(
-            ApiKey.INCREMENTAL_ALTER_CONFIGS, fields, timeout_ms=REQUEST_TIMEOUT_MS
-        )
-        _check(*answer.responses)
 
 
 def _check(*results: Any) -> None:

@@ -23,9 +23,7 @@ def _remote_metadata(settings: Settings) -> InternalTopic:
         settings.rlmm_config_remote_log_metadata_topic_num_partitions,
         settings.rlmm_config_remote_log_metadata_topic_replication_factor,
     )
-    return InternalTopic(
-        *counts, REMOTE_METADATA_SEGMENT_BYTES, min_isr=2, is_compacted=False, is_durable=True
-    )
+    return InternalTopic(*counts, REMOTE_METADATA_SEGMENT_BYTES, min_isr=2, is_durable=True)
 
 
 OWN_TOPICS: Final[Mapping[TopicName, Callable[[Settings], InternalTopic]]] = {

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from raftlog.base.config.group import ShareGroupConfig
+from raftlog.base.config.group import ShareGroupConfig, dead_letter_defaults
 from raftlog.base.config.node import Settings
 from raftlog.base.ids import GroupId, TopicName
 from raftlog.node.broker.cluster.metadata import MetadataFollower
@@ -28,6 +28,7 @@ class ShareConfig(Struct, frozen=True, kw_only=True):
     offset_reset: str = "latest"  # Where a new group begins.
     dead_letter_topic: TopicName = ""
     copies_dead_letters: bool = False
+    has_default_topic: bool = False  # True if the dead-letter topic is the one that brokers choose.
 
 
 class _Cached(Struct, frozen=True):
@@ -61,16 +62,17 @@ class ShareConfigs:
         if known is None and len(self._known) >= GROUPS_KNOWN_MAX:
             del self._known[next(iter(self._known))]
         has_dead_letters = level >= DEAD_LETTERS_FROM
-        config = share_config(self._settings, overrides, has_dead_letters=has_dead_letters)
+        config = share_config(self._settings, group, overrides, has_dead_letters=has_dead_letters)
         self._known[group] = _Cached(overrides, level, config)
         return config
 
 
 def share_config(
-    settings: Settings, overrides: Mapping[str, str], *, has_dead_letters: bool
+    settings: Settings, group: GroupId, overrides: Mapping[str, str], *, has_dead_letters: bool
 ) -> ShareConfig:
     """Return the configs of a group with these overrides."""
-    config = ShareGroupConfig.of(settings, overrides)
+    defaults = dead_letter_defaults(settings, group, overrides)
+    config = ShareGroupConfig.of(settings, {**defaults, **overrides})
     dead_letter_topic = config.dead_letter_topic if has_dead_letters else ""
     is_read_committed = config.isolation_level == "read_committed"
     return ShareConfig(
@@ -86,6 +88,7 @@ def share_config(
         offset_reset=config.auto_offset_reset,
         dead_letter_topic=dead_letter_topic,
         copies_dead_letters=config.copies_dead_letters,
+        has_default_topic=bool(defaults),
     )
 
 

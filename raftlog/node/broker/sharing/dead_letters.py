@@ -4,8 +4,9 @@ Each dead letter has headers that say where the record came from, and why it was
 
 A record counts as finished only after its dead letter is written. So dead letters are written at
 least once: a new leader repeats what the previous one may not have finished. A write is retried
-while the topic is unavailable. If the topic refuses it, the records are logged and still count as
-finished, as in Kafka. Otherwise one wrong setting would stop the group.
+while the topic is unavailable. A group's default topic is created for its first letter, and letters
+wait while that topic refuses them. If a topic that the group has chosen refuses them, the records
+are logged and still count as finished, as in Kafka.
 
 Source: KIP-1191.
 """
@@ -20,8 +21,8 @@ from typing import Any, Final
 
 from raftlog.base.background import BackgroundTasks
 from raftlog.base.config.node import Settings
-from raftlog.base.config.successors import RETENTION_LIMITS
 from raftlog.base.config.topic import TopicConfig
+from raftlog.base.dead_letters import NEW_TOPIC_CONFIGS
 from raftlog.base.environment import Environment
 from raftlog.base.errors import (
     ApiError,
@@ -135,17 +136,18 @@ class DeadLetterWriter:
         Return how many letters are handled. That is 0 if the topic or an original record is
         unavailable, and the caller then tries again.
         """
-        topic = partition.config().dead_letter_topic
+        config = partition.config()
+        topic = config.dead_letter_topic
         count = len(letters)
         try:
-            await self._prepare(topic)
+            await self._prepare(topic, is_default=config.has_default_topic)
             batch, count = await self._batch(partition, topic, letters)
             await self._append(topic, partition.partition.name.partition, batch)
             self.written_count += count
             partition.counts.given_up += count
             partition.counts.letter_error = ""
         except RaftlogError as error:
-            if not isinstance(error, ApiError) or error.retriable:
+            if config.has_default_topic or not isinstance(error, ApiError) or error.retriable:
                 if not partition.letter_error:
                     logger.warning("dead letters for topic %r have to wait: %s", topic, error)
                 partition.letter_error = str(error)
@@ -167,7 +169,7 @@ class DeadLetterWriter:
         partition.letter_error = ""
         return count
 
-    async def _prepare(self, topic: TopicName) -> None:
+    async def _prepare(self, topic: TopicName, *, is_default: bool) -> None:
         """Check that the topic accepts dead letters, and create it if that is allowed.
 
         Raises InvalidTopic, and the errors of the controller.
@@ -187,23 +189,18 @@ class DeadLetterWriter:
                     "it does not take dead letters: errors.deadletterqueue.group.enable is false"
                 )
             return
-        if not settings.errors_deadletterqueue_auto_create_topics_enable:
+        if not (is_default or settings.errors_deadletterqueue_auto_create_topics_enable):
             raise InvalidTopic(
                 "it does not exist, and errors.deadletterqueue.auto.create.topics.enable is false"
             )
-        await self._create(topic)
+        await self._create(topic, partition_count=1 if is_default else -1)
 
-    async def _create(self, topic: TopicName) -> None:
+    async def _create(self, topic: TopicName, *, partition_count: int) -> None:
         """Create a dead-letter topic, and wait until this broker's metadata has it."""
-        configs = {
-            "errors.deadletterqueue.group.enable": "true",
-            "message.timestamp.type": "CreateTime",
-            # A letter is the last trace of a job, so it stays until somebody deletes it.
-            **dict.fromkeys(RETENTION_LIMITS, "-1"),
-        }
+        configs = {**NEW_TOPIC_CONFIGS, "message.timestamp.type": "CreateTime"}
         wanted = {
             "name": topic,
-            "num_partitions": -1,
+            "num_partitions": partition_count,
             "replication_factor": -1,
             "assignments": [],
             "configs": [{"name": name, "value": value} for name, value in configs.items()],

@@ -26,7 +26,14 @@ from raftlog.base.config.node import KEYS, Settings, key_of
 from raftlog.base.config.types import text_of
 from raftlog.base.environment import Buffer
 from raftlog.base.errors import InvalidTopic, ObjectDamaged, RaftlogError
-from raftlog.base.ids import CLAIM_CONFIG_PREFIX, METADATA_TOPIC, Offset, TopicId, TopicName
+from raftlog.base.ids import (
+    AUTOMATIC_MINIMUM_CONFIG,
+    CLAIM_CONFIG_PREFIX,
+    METADATA_TOPIC,
+    Offset,
+    TopicId,
+    TopicName,
+)
 from raftlog.node.core.archive.envelope import seal, unseal
 from raftlog.node.core.archive.progress import Progress
 from raftlog.node.core.controller.topics import check_topic_name
@@ -137,6 +144,8 @@ def is_archived(name: str) -> bool:
 
     As in Kafka, a config with an unknown name is treated as a password, and so is left out.
     """
+    if name == AUTOMATIC_MINIMUM_CONFIG:
+        return True
     key = key_of(name)
     return key is not None and not key.is_sensitive and name != CLAIM_SETTING
 

@@ -34,6 +34,7 @@ Topics:
 Configs and security:
     configs.py         dynamic configs; config_changes.py parses and checks the requests
     cluster_defaults.py  stores the minimum ISR and the retention if nobody has chosen them
+    minimum_isr.py     lowers a minimum that nobody has chosen, for a topic with too few replicas
     features.py        feature levels
     acls.py, quotas.py, users.py, tokens.py
 """

@@ -17,6 +17,7 @@ from raftlog.base.config.node import Settings
 from raftlog.base.config.topic import TopicConfig
 from raftlog.base.errors import InvalidConfig, InvalidRegistration, PolicyViolation
 from raftlog.base.ids import REMOTE_METADATA_TOPIC, NodeId, TopicName
+from raftlog.base.state_topics import needed_configs
 from raftlog.node.core.metadata import records as r
 from raftlog.node.core.metadata.configs import ConfigSource, SourcedValue
 from raftlog.node.core.metadata.features import ARCHIVE_FEATURE, TIERS_NEW_TOPICS_FEATURE
@@ -32,9 +33,7 @@ topic configs that it has not set finds nothing to remove.
 """
 DEFAULT_SETTING: Final = "log.remote.storage.enable"
 METADATA_CONFIGS: Final[Mapping[str, str]] = {
-    "cleanup.policy": "delete",
-    "retention.ms": "-1",
-    "retention.bytes": "-1",
+    **needed_configs(REMOTE_METADATA_TOPIC),
     "unclean.leader.election.enable": "false",
     "flush.messages": "1",
 }

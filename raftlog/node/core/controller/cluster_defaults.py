@@ -6,15 +6,21 @@ configs in the metadata. `UNCHOSEN` in metadata/configs.py has the values that m
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from raftlog.base.config.node import RETENTION_SETTINGS, Settings
-from raftlog.base.ids import AUTO_REPLICATION, GROUP_METADATA_TOPIC, REPLICATION_MAX
+from raftlog.base.ids import (
+    AUTO_REPLICATION,
+    AUTOMATIC_MINIMUM_CONFIG,
+    REPLICATION_MAX,
+    TopicName,
+)
+from raftlog.base.state_topics import POLICY, needed_configs
 from raftlog.node.core.controller.auto_replication import (
-    with_auto_replication,
     with_brokers_choices,
 )
 from raftlog.node.core.controller.configs import without_elrs
+from raftlog.node.core.controller.minimum_isr import CHOSEN, minimum_records
 from raftlog.node.core.decision import Decision
 from raftlog.node.core.metadata import records as r
 from raftlog.node.core.metadata.chosen_settings import DEFAULT_FACTOR, chosen_by_brokers
@@ -22,19 +28,47 @@ from raftlog.node.core.metadata.configs import RETENTION, UNCHOSEN, BrokerConfig
 from raftlog.node.core.metadata.entities import EMPTY, machine_count
 from raftlog.node.core.metadata.features import MIN_ISR_CONFIG, SETTINGS_FEATURE
 from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.replay import apply_batch
 
 
 def decide_cluster_defaults(
     image: MetadataImage, *, settings: Settings
 ) -> Decision[r.MetadataRecord, None]:
-    """Decide the cluster-wide configs that the registered brokers call for."""
+    """Decide the cluster-wide configs that the registered brokers call for.
+
+    The same entry fits the topics to them, so that no topic ever has too high a minimum.
+    """
     stored = image.configs.get((r.RESOURCE_BROKER, ""), EMPTY)
     changes = (*_retention(image, stored), *_replication(image, settings, stored))
     records = [
         r.ConfigRecord(resource_type=r.RESOURCE_BROKER, resource_name="", name=name, value=value)
         for name, value in changes
     ]
+    after, _ = apply_batch(image, records, offset=image.offset, epoch=image.epoch)
+    records += _topic_records(after, image.topics, settings)
     return Decision([*records, *without_elrs(image, records)], None)
+
+
+def decide_topic_defaults(
+    image: MetadataImage, *, names: Iterable[TopicName], settings: Settings
+) -> Decision[r.MetadataRecord, None]:
+    """Decide the overrides that these topics need, after their replicas or configs have changed."""
+    records = _topic_records(image, [name for name in names if name in image.topics], settings)
+    return Decision([*records, *without_elrs(image, records)], None)
+
+
+def _topic_records(
+    image: MetadataImage, names: Collection[TopicName], settings: Settings
+) -> list[r.ConfigRecord]:
+    # Apache Kafka and earlier releases leave some state to the brokers' default retention.
+    # The policy is never changed unasked, because compaction deletes records.
+    unlimited = [
+        r.ConfigRecord(resource_type=r.RESOURCE_TOPIC, resource_name=name, name=config, value=value)
+        for name in names
+        for config, value in needed_configs(name).items()
+        if config != POLICY and config not in image.topic_configs(name)
+    ]
+    return [*unlimited, *minimum_records(image, names, settings=settings)]
 
 
 def _retention(image: MetadataImage, stored: Mapping[str, str]) -> Iterator[tuple[str, str | None]]:
@@ -52,7 +86,7 @@ def _retention(image: MetadataImage, stored: Mapping[str, str]) -> Iterator[tupl
 
 def _replication(
     image: MetadataImage, own: Settings, stored: Mapping[str, str]
-) -> Iterator[tuple[str, str]]:
+) -> Iterator[tuple[str, str | None]]:
     """Raise the minimum ISR when the third machine has registered.
 
     `auto.replication.factor` rises with it, so an operator's later minimum is never undone.
@@ -81,22 +115,10 @@ def _replication(
             # A new cluster has stored its controller's minimum, which hides that of the brokers.
             minimum = settings.min_insync_replicas
         yield AUTO_REPLICATION, UNCHOSEN[AUTO_REPLICATION]
+        if stored.get(AUTOMATIC_MINIMUM_CONFIG) == CHOSEN:
+            return
 
-    if in_force.min_insync_replicas < minimum and not _would_stop(image, settings, minimum):
+    if in_force.min_insync_replicas < minimum:
         yield MIN_ISR_CONFIG, str(minimum)
-
-
-def _would_stop(image: MetadataImage, settings: Settings, minimum: int) -> bool:
-    """True if a partition would refuse writes as soon as one of its replicas is down.
-
-    A topic with a minimum of its own does not count, which covers most internal topics. Nor does
-    the topic of offsets, if it is about to get more replicas.
-    """
-    offsets_grow = with_auto_replication(settings, image).offsets_topic_replication_factor > minimum
-    return any(
-        1 < len(partition.replicas) <= minimum
-        for name, topic in image.topics.items()
-        if MIN_ISR_CONFIG not in image.topic_configs(name)
-        and not (name == GROUP_METADATA_TOPIC and offsets_grow)
-        for partition in topic.partitions.values()
-    )
+        if AUTOMATIC_MINIMUM_CONFIG in stored:
+            yield AUTOMATIC_MINIMUM_CONFIG, None

@@ -16,7 +16,7 @@ from typing import Any, Final
 from raftlog.base.config.node import key_of
 from raftlog.base.config.types import ConfigKey, ConfigType, SettingKey, UpdateMode, text_of
 from raftlog.base.errors import ApiError, InvalidConfig, InvalidRequest
-from raftlog.base.ids import CLAIM_CONFIG_PREFIX
+from raftlog.base.ids import is_hidden_config
 from raftlog.base.protocol.error_phrases import UNKNOWN_BROKER_CONFIG
 from raftlog.base.text.lists import join_list, split_paths
 from raftlog.node.core.metadata.configs import UNCHOSEN
@@ -75,7 +75,7 @@ def changes_of(
         replaced = (
             name
             for name, value in present.items()
-            if not name.startswith(CLAIM_CONFIG_PREFIX) and UNCHOSEN.get(name) != value
+            if not is_hidden_config(name) and UNCHOSEN.get(name) != value
         )
         return {
             **dict.fromkeys(replaced),

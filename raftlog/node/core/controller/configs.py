@@ -25,6 +25,7 @@ from raftlog.base.errors import (
     UnknownTopicOrPartition,
 )
 from raftlog.base.ids import REMOTE_METADATA_TOPIC
+from raftlog.base.state_topics import config_problem, needed_configs
 from raftlog.node.core.controller import archive, mirrors
 from raftlog.node.core.controller.config_changes import (
     Changes,
@@ -33,6 +34,7 @@ from raftlog.node.core.controller.config_changes import (
     node_id_of,
     problems_of,
 )
+from raftlog.node.core.controller.minimum_isr import noting_choice
 from raftlog.node.core.controller.topics import check_topic_name
 from raftlog.node.core.decision import Deciding, Decision
 from raftlog.node.core.metadata import records as r
@@ -84,11 +86,13 @@ def _decide(
             changes = changes_of(resource, present, CONFIG_KEYS[kind], incremental=incremental)
             if kind == r.RESOURCE_TOPIC:
                 changes = archive.staying_tiered(image, present, changes, incremental=incremental)
-                changes = changes if incremental else mirrors.staying_mirror(changes)
+                if not incremental:
+                    changes = _keeping_state(name, mirrors.staying_mirror(changes))
             _CHECKS[kind](image, settings, name, changes)
+            noted = noting_choice((kind, name), changes, settings=settings)
             records.extend(
                 r.ConfigRecord(resource_type=kind, resource_name=name, name=config, value=value)
-                for config, value in changes.items()
+                for config, value in noted.items()
                 if present.get(config) != value
             )
             code = ErrorCode.none
@@ -108,6 +112,14 @@ def _decide(
         [] if request.validate_only else [*records, *without_elrs(image, records)],
         {"responses": responses},
     )
+
+
+def _keeping_state(topic: str, changes: Changes) -> dict[str, str | None]:
+    """Return the changes of AlterConfigs, without its removal of configs that the topic needs."""
+    needed = needed_configs(topic)
+    return {
+        name: value for name, value in changes.items() if value is not None or name not in needed
+    }
 
 
 def without_elrs(
@@ -157,6 +169,10 @@ def _check_topic(image: MetadataImage, settings: Settings, name: str, changes: C
             before=before,
             after=after,
         )
+    # A topic that has a wrong value already may keep it while other configs change.
+    differing = {config: value for config, value in changes.items() if before.get(config) != value}
+    if problem := config_problem(name, differing):
+        raise InvalidConfig(f"{problem}.")
 
 
 def _check_broker(image: MetadataImage, settings: Settings, name: str, changes: Changes) -> None:

@@ -35,8 +35,6 @@ from raftlog.base.errors import (
 from raftlog.base.ids import (
     DIRECTORY_MIGRATING,
     DIRECTORY_UNASSIGNED,
-    FIXED_PARTITIONS,
-    INTERNAL_TOPICS,
     METADATA_TOPIC,
     NO_UUID,
     RESERVED_UUIDS_MAX,
@@ -47,6 +45,7 @@ from raftlog.base.ids import (
     TopicName,
 )
 from raftlog.base.protocol.error_phrases import CORDONED
+from raftlog.base.state_topics import config_problem, needed_configs, state_of
 from raftlog.node.core.controller import archive, first_epochs, mirrors
 from raftlog.node.core.controller.auto_replication import (
     with_auto_replication,
@@ -148,14 +147,18 @@ def _create(
     `defaults` are the configs of a topic without overrides.
     """
     _check_new_name(image, topic.name)
-    configs = archive.with_default(image, in_force, topic.name, _checked_configs(topic.configs))
+    configs = {**needed_configs(topic.name), **_checked_configs(topic.configs)}
+    configs = archive.with_default(image, in_force, topic.name, configs)
     archive.check_configs(image, in_force, topic.name, before={}, after=configs)
     mirrors.check_new_topic(image, topic.name, configs)
+    if problem := config_problem(topic.name, configs):
+        raise InvalidConfig(f"{problem}.")
 
     if topic.assignments:
         placements = yield from _manual_assignments(image, topic)
     else:
         placements = yield from _automatic_assignments(image, topic, settings=settings, rng=rng)
+    _check_partition_count(topic.name, len(placements))
     partitions = yield from gathered(
         _new_partition(image, topic.name, replicas) for replicas in placements
     )
@@ -175,6 +178,22 @@ def _create(
     return records, _created(
         topic.name, topic_id, partitions, _effective_configs(defaults, configs)
     )
+
+
+def default_partition_count(name: TopicName, settings: Settings) -> int:
+    """Return the number of partitions of a new topic for which the client gives none."""
+    state = state_of(name)
+    return (
+        settings.num_partitions
+        if state is None or not state.partition_count
+        else state.partition_count
+    )
+
+
+def _check_partition_count(name: TopicName, count: int) -> None:
+    state = state_of(name)
+    if state is not None and state.partition_count not in (None, count):
+        raise PolicyViolation(f"{name} can't have {count} partitions: {state.repartitioning}.")
 
 
 def _created(
@@ -311,7 +330,8 @@ def _automatic_assignments(
     if factor == -1:
         chosen = with_brokers_choices(settings, image)
         factor = with_auto_replication(chosen, image).default_replication_factor
-    partitions = settings.num_partitions if partitions == -1 else partitions
+    if partitions == -1:
+        partitions = default_partition_count(topic.name, settings)
     if partitions > PARTITIONS_PER_REQUEST_MAX:
         raise error_for(
             ErrorCode.policy_violation, "Excessively large number of partitions per request."
@@ -565,11 +585,8 @@ def _add_partitions(
             f"The topic {asked.name} currently has {present} partition(s); "
             f"{asked.count} would not be an increase."
         )
-    if topic.name in INTERNAL_TOPICS:
-        # A key's coordinator is found by its hash, modulo the number of partitions.
-        raise PolicyViolation(
-            f"{topic.name} can't get more partitions: {FIXED_PARTITIONS[topic.name]}."
-        )
+    if (state := state_of(topic.name)) and state.repartitioning:
+        raise PolicyViolation(f"{topic.name} can't get more partitions: {state.repartitioning}.")
     if asked.count - present > PARTITIONS_PER_REQUEST_MAX:
         raise error_for(
             ErrorCode.policy_violation, "Excessively large number of partitions per request."

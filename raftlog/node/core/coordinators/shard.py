@@ -20,7 +20,7 @@ in memory at once: deadlines, and the requests that wait for a reply.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import (
     Any,
     Final,
@@ -35,6 +35,7 @@ from msgspec import Struct
 from raftlog.base.config.node import Settings
 from raftlog.base.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, ProducerId, TopicName
 from raftlog.base.protocol.acls import ResourceType
+from raftlog.base.state_topics import needed_configs
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage
 
 type KeyValue = tuple[bytes, bytes | None]
@@ -180,30 +181,23 @@ class TransactionalShard[Record](Shard[Record], Protocol):
 class InternalTopic(NamedTuple):
     """The settings with which a tenant's topic is created.
 
-    A topic with `min_isr` is also protected from unclean elections. The topic is compacted if the
-    coordinators need only the last record of each key. Otherwise they delete its records
-    themselves.
+    A topic with `min_isr` is also protected from unclean elections.
     """
 
     partition_count: int
     replication_factor: int
     segment_bytes: int
     min_isr: int | None = None
-    is_compacted: bool = True
-    # True: each record is on disk before it is acknowledged, and the brokers' retention settings do
-    # not delete it.
-    is_durable: bool = False
+    is_durable: bool = False  # True: each record is on disk before it is acknowledged.
 
-    @property
-    def configs(self) -> Mapping[str, str]:
-        """The topic's configs, apart from those that depend on the number of its replicas."""
-        if self.is_compacted:
-            configs = {"cleanup.policy": "compact"}
-        else:
-            configs = {"cleanup.policy": "delete", "retention.ms": "-1"}
-        configs["segment.bytes"] = str(self.segment_bytes)
+    def configs(self, name: TopicName, *, replica_count: int) -> dict[str, str]:
+        """Return the configs of a new topic. The controller lowers a minimum that is built in."""
+        configs = {**needed_configs(name), "segment.bytes": str(self.segment_bytes)}
         if self.is_durable:
-            configs |= {"flush.messages": "1", "retention.bytes": "-1"}
+            configs["flush.messages"] = "1"
+        if self.min_isr is not None:
+            configs["min.insync.replicas"] = str(min(self.min_isr, replica_count))
+            configs["unclean.leader.election.enable"] = "false"
         return configs
 
 

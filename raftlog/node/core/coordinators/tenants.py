@@ -62,7 +62,6 @@ SHARE_STATES: Final = Tenant(
         settings.share_coordinator_state_topic_replication_factor,
         settings.share_coordinator_state_topic_segment_bytes,
         settings.share_coordinator_state_topic_min_isr,
-        is_compacted=False,
     ),
     key_type=2,
     resource_type=None,

@@ -33,6 +33,7 @@ from raftlog.node.core.metadata.features import (
     LOGIN_FEATURE_PREFIX,
     MACHINE_FEATURE_PREFIX,
     PROBES_FEATURE,
+    REPLICATION_LISTENER_PREFIX,
 )
 from raftlog.node.core.metadata.history import NO_ELECTIONS, Elections
 
@@ -153,6 +154,11 @@ class Broker(Struct, frozen=True, kw_only=True):
     def shared_disk(self) -> str | None:
         """The name of the disk that the broker shares with others. See shared_disk.py."""
         return _value_in(self.features, DISK_FEATURE_PREFIX)
+
+    @property
+    def replication_listener(self) -> str | None:
+        """The broker's `inter.broker.listener.name`, if it has several listeners and reports it."""
+        return _value_in(self.features, REPLICATION_LISTENER_PREFIX)
 
     @property
     def login(self) -> str | None:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
-from raftlog.base.ids import NO_NODE, NodeId, Offset, TopicName, format_uuid
+from raftlog.base.ids import NO_NODE, NodeId, Offset, TopicName, format_uuid, is_hidden_config
 from raftlog.base.protocol.history import ClusterEvent, Kind, Why
 from raftlog.node.core.metadata import records as r
 from raftlog.node.core.metadata.entities import Broker, ConfigResource, MetadataDelta, Partition
@@ -185,9 +185,10 @@ class Change:
         return None, None
 
     def _config_events(self, resource: ConfigResource) -> Iterator[ClusterEvent]:
-        names = _changed(
+        changed = _changed(
             self._before.configs.get(resource, {}), self._after.configs.get(resource, {})
         )
+        names = tuple(name for name in changed if not is_hidden_config(name))
         if not names:
             return
         event = partial(self._event, Kind.CONFIGS, names=names)

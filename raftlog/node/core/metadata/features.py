@@ -50,6 +50,7 @@ TIERS_NEW_TOPICS_FEATURE: Final = "raftlog.archive.new.topics"
 # The broker reports its settings, unlike one of Kafka or of 0.8.0. See chosen_settings.py.
 SETTINGS_FEATURE: Final = "raftlog.settings"
 SETTING_FEATURE_PREFIX: Final = "raftlog.setting."  # NAME=VALUE follows.
+REPLICATION_LISTENER_PREFIX: Final = f"{SETTING_FEATURE_PREFIX}inter.broker.listener.name="
 MACHINE_FEATURE_PREFIX: Final = "raftlog.machine."  # The value of `broker.machine` follows.
 DISK_FEATURE_PREFIX: Final = "raftlog.disk."  # The value of `log.flush.shared.disk` follows.
 # The SCRAM mechanism and the user with which the broker logs in to other brokers follow.

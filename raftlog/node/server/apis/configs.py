@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from raftlog.base.config.client_metrics import KEYS as CLIENT_METRICS_KEYS
 from raftlog.base.config.group import KEYS as GROUP_KEYS
+from raftlog.base.config.group import dead_letter_defaults
 from raftlog.base.config.loading import cordon_problem
 from raftlog.base.config.node import KEYS, key_of
 from raftlog.base.config.topic import KEYS as TOPIC_KEYS
@@ -69,9 +70,11 @@ from raftlog.node.core.controller.config_changes import (
     problems_of,
 )
 from raftlog.node.core.controller.configs import CONFIG_KEYS
+from raftlog.node.core.controller.minimum_isr import is_automatic
 from raftlog.node.core.controller.topics import check_topic_name
 from raftlog.node.core.metadata.configs import BrokerConfigs, ConfigSource, SourcedValue
 from raftlog.node.core.metadata.entities import EMPTY
+from raftlog.node.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.node.core.metadata.records import (
     BROKER_LOGGER,
@@ -293,7 +296,7 @@ class _Description:
         if kind == RESOURCE_GROUP:
             if not name:
                 raise InvalidRequest("Group name must not be empty")
-            return self._of_group(self._image.configs.get((kind, name), EMPTY))
+            return self._of_group(name, self._image.configs.get((kind, name), EMPTY))
         raise InvalidRequest(f"Unsupported resource type: {kind}")
 
     def machines(self, wanted: set[str]) -> list[dict[str, Any]]:
@@ -330,6 +333,10 @@ class _Description:
         if key.name == archive_rules.ENABLE and key.name in overrides:
             values = archive_rules.described(self._image, overrides[key.name], values)
             return self._entry(key, values[0].value if values else "false", values)
+        if key.name == MIN_ISR_CONFIG and is_automatic(overrides):
+            # Tools that remove or copy the overrides of a topic must leave this one alone.
+            default = SourcedValue(key.name, overrides[key.name], ConfigSource.DEFAULT)
+            return self._entry(key, default.value, [default])
         is_override = bool(values) and values[0].source is ConfigSource.TOPIC
         return self._entry(
             key, values[0].value if is_override else text_of(key.default_by(self._in_force)), values
@@ -382,14 +389,17 @@ class _Description:
             for name, key in CLIENT_METRICS_KEYS.items()
         ]
 
-    def _of_group(self, overrides: Mapping[str, str]) -> list[dict[str, Any]]:
+    def _of_group(self, group: str, overrides: Mapping[str, str]) -> list[dict[str, Any]]:
         """Return the configs of a group, which need not exist.
 
         A config that is not set has the value of this broker's setting.
         """
         entries = []
+        defaults = dead_letter_defaults(self._in_force, group, overrides)
         for name, key in GROUP_KEYS.items():
             values = [] if key.setting is None else self._configs.values([key.setting])
+            if name in defaults:
+                values.append(SourcedValue(name, defaults[name], ConfigSource.DEFAULT))
             if name in overrides:
                 values.insert(0, SourcedValue(name, overrides[name], ConfigSource.GROUP))
             entries.append(

@@ -12,11 +12,15 @@ from typing import Any, Final
 
 from raftlog.base.config.node import Settings
 from raftlog.base.errors import ErrorCode
+from raftlog.base.ids import is_hidden_config
 from raftlog.base.protocol.acls import Operation, ResourceType
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.messages import Fields
+from raftlog.base.state_topics import needed_configs
 from raftlog.node.core.controller import topics
 from raftlog.node.core.controller.archive import BY_DEFAULT, ENABLE
+from raftlog.node.core.controller.minimum_isr import is_automatic
+from raftlog.node.core.metadata.features import MIN_ISR_CONFIG
 from raftlog.node.core.metadata.image import MetadataImage, Topic
 from raftlog.node.server.authorization import guards
 from raftlog.node.server.authorization.items import Items
@@ -118,13 +122,12 @@ def _correct_created(
 
 
 def _is_as_requested(topic: Topic, overrides: Mapping[str, str], asked: Fields) -> bool:
-    configs = {config.name: config.value for config in asked.configs}
+    configs = {**needed_configs(topic.name), **{each.name: each.value for each in asked.configs}}
+    stored = {name: value for name, value in overrides.items() if not is_hidden_config(name)}
+    if is_automatic(overrides):
+        configs[MIN_ISR_CONFIG] = overrides[MIN_ISR_CONFIG]
     # The controller may enable tiered storage for a new topic, which adds this config.
-    if dict(overrides) not in (
-        configs,
-        {ENABLE: BY_DEFAULT, **configs},
-        {ENABLE: "true", **configs},
-    ):
+    if stored not in (configs, {ENABLE: BY_DEFAULT, **configs}, {ENABLE: "true", **configs}):
         return False
     replicas = {number: tuple(partition.replicas) for number, partition in topic.partitions.items()}
     if asked.assignments:

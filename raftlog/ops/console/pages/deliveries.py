@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 import msgspec
@@ -18,12 +19,17 @@ from starlette.routing import Route
 from raftlog.base.protocol.letter_headers import failure_in
 from raftlog.base.text.display import counted
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.admin.dead_letter_topics import TOPIC_NAME, dead_letter_problem
+from raftlog.clients.admin.dead_letter_topics import dead_letter_problem
 from raftlog.clients.admin.queries.configs import Resource, config_values
 from raftlog.clients.admin.queries.groups import SHARE
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
-from raftlog.clients.records.dead_letters.letters import OpenLetters, Position, open_letters
+from raftlog.clients.records.dead_letters.letters import (
+    OpenLetters,
+    Position,
+    letter_topic_of,
+    open_letters,
+)
 from raftlog.clients.records.dead_letters.names import HEADER
 from raftlog.clients.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY, refuse_overtaken
 from raftlog.clients.records.dead_letters.retrying import Retry
@@ -69,14 +75,21 @@ async def deliveries(request: Request) -> Response:
             ("group settings", name), config_values, Resource("group", name), fresh_s=FRESH_S
         )
     )
-    topic = (configs or {}).get(TOPIC_NAME)
+    topic = await if_possible(
+        cluster.known(("letters of", name), letter_topic_of, name, fresh_s=FRESH_S)
+    )
     found = None
     problem = ""
     topic_problem = None
     opened = None
     if topic and group.type == SHARE:  # An ordered worker can write its letters to any topic.
         topic_problem = await if_possible(
-            cluster.known(("letter topic", topic), dead_letter_problem, topic, fresh_s=FRESH_S)
+            cluster.known(
+                ("letter topic", name, topic),
+                partial(dead_letter_problem, group=name),
+                topic,
+                fresh_s=FRESH_S,
+            )
         )
     if topic:
         query = Query(topic, before=parse_query(request, topic).before)

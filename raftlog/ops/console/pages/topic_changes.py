@@ -10,8 +10,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
+from raftlog.base.state_topics import deletion_warning
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.offsets import Deletion, OffsetAdmin, count_deletion
@@ -20,7 +20,7 @@ from raftlog.clients.admin.queries.partitions import Choice, find_partitions
 from raftlog.clients.admin.retention import POLICY
 from raftlog.clients.admin.topics import TopicAdmin, delete_topics, limits_of_new
 from raftlog.clients.connection.brokers import Brokers
-from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.connection.pairs import parse_pairs
 from raftlog.pipelines.job_state.partitions import PartitionAdmin, partition_risks
 
@@ -98,6 +98,7 @@ class Contents(NamedTuple):
 
     shown: str
     deletion: Deletion
+    warning: str | None  # What is lost with a topic that holds state.
 
     @property
     def ends(self) -> list[int]:
@@ -109,7 +110,7 @@ def contents_of(brokers: Brokers, topic: str) -> Contents:
     """Raises ClientError."""
     shown = fingerprint(topic_ids(brokers, [topic]))
     limits = dict.fromkeys(find_partitions(brokers, [Choice(topic)]), LATEST)
-    return Contents(shown, count_deletion(brokers, limits))
+    return Contents(shown, count_deletion(brokers, limits), deletion_warning(topic))
 
 
 async def delete(request: Request) -> Response:
@@ -172,15 +173,7 @@ def delete_records(brokers: Brokers, topic: str, fields: Mapping[str, str]) -> s
             "Try again when all its partitions have a leader"
         )
     limits = {TopicPartition(topic, number): end for number, end in enumerate(shown_ends)}
-    try:
-        connect(OffsetAdmin, brokers).delete_records(limits)
-    except Refused as error:
-        if error.code == Code.POLICY_VIOLATION:
-            raise ClientError(
-                f"{topic} is compacted, so only compaction deletes its records; "
-                "add `delete` to its cleanup.policy first"
-            ) from None
-        raise
+    connect(OffsetAdmin, brokers).delete_records(limits)
     if shown_ends == ends:
         return f"all records of {topic} were deleted"
     return f"the counted records of {topic} were deleted. Those that were written since are kept"

@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from raftlog.base.dead_letters import KEEP_LETTERS, TOPIC_NAME
 from raftlog.base.ids import TopicPartition, is_waiting_topic
 from raftlog.base.lateness import GROWING_S, Delay
 from raftlog.base.protocol.health_report import QueueReport
 from raftlog.base.protocol.work_report import EXCEPTION_CHARS_MAX, TopicWork
 from raftlog.base.text.display import counted, duration_text, iso_time, printable
 from raftlog.base.text.shell import shell_command, with_options
-from raftlog.clients.admin.dead_letter_topics import KEEP_LETTERS, TOPIC_NAME
 from raftlog.clients.admin.holdups import STILL_S, Presence, is_unusually_long
 from raftlog.clients.admin.retry_topics import retry_prefix
 from raftlog.clients.records.dead_letters.overtaking import OUT_OF_ORDER, REPLAY

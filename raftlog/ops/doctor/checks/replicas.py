@@ -10,15 +10,11 @@ from typing import Final
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import (
     GAPS_TOPIC_PREFIX,
-    GROUP_METADATA_TOPIC,
     JOB_TOPIC_PREFIX,
-    REMOTE_METADATA_TOPIC,
-    SCHEMAS_TOPIC,
-    SHARE_STATE_TOPIC,
-    TRANSACTION_STATE_TOPIC,
     TopicPartition,
 )
 from raftlog.base.protocol.history import Why
+from raftlog.base.state_topics import BY_NAME
 from raftlog.base.text.display import counted
 from raftlog.base.text.shell import shell_command, with_options
 
@@ -35,13 +31,7 @@ UNEVEN_SHARE_MIN: Final = 0.25
 UNEVEN_DEVIATIONS_MIN: Final = 4
 EMPTY_AVERAGE_MIN: Final = 5
 REPLICAS_WANTED: Final = 3
-INTERNAL: Final = {
-    GROUP_METADATA_TOPIC: "consumer groups stop",
-    TRANSACTION_STATE_TOPIC: "transactions stop",
-    SHARE_STATE_TOPIC: "share groups stop",
-    REMOTE_METADATA_TOPIC: "uploads to the archive stop",
-    SCHEMAS_TOPIC: "the schema registry stops",
-}
+INTERNAL: Final = {name: state.outage for name, state in BY_NAME.items()}
 
 
 def check_under_replicated(facts: Facts) -> Iterator[Finding]:

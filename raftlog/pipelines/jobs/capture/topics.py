@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from raftlog.base.ids import Offset, TopicName, TopicPartition
+from raftlog.base.state_topics import COMPACTED
 from raftlog.clients.admin.queries.configs import (
     SET,
     TOPIC,
@@ -30,7 +31,7 @@ REQUEST_BYTES_MAX: Final = 200
 RECORD_BYTES_MAX: Final = 64 * 1024 * 1024  # Rows are often larger than Kafka's default of 1 MiB.
 # Each transaction adds a position and a marker. These configs keep the topic quick to read.
 STATE_CONFIGS: Final = {
-    "cleanup.policy": "compact",
+    **COMPACTED,
     "segment.bytes": str(4 * 1024 * 1024),
     "delete.retention.ms": "60000",
 }

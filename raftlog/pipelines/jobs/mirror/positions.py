@@ -21,6 +21,7 @@ from raftlog.base.ids import (
     TopicName,
     TopicPartition,
 )
+from raftlog.base.state_topics import COMPACTED
 from raftlog.clients.admin.queries.fetch import FetchLimits, fetch_partitions
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
@@ -35,7 +36,7 @@ from .target_topics import create_topic, existing_topics
 VERSION: Final = 1
 # Each transaction adds positions and a marker. These configs keep the topic quick to read.
 CONFIGS: Final = {
-    "cleanup.policy": "compact",
+    **COMPACTED,
     "segment.bytes": str(4 * 1024 * 1024),
     "delete.retention.ms": "60000",
 }

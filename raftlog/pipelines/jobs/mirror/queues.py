@@ -16,6 +16,7 @@ from raftlog.base.ids import GroupId, Offset, TopicPartition
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.queries.configs import (
     DELETE,
+    GROUP,
     SET,
     SOURCES,
     Change,
@@ -41,7 +42,6 @@ from raftlog.pipelines.job_state.owners import has_ordered_workers
 from .source import or_raise
 from .topics import Ends
 
-GROUP: Final = "group"  # As the kind of a resource, and as the source of a config.
 SETTINGS_RIGHTS: Final = (
     "that needs DescribeConfigs on the group in both clusters, and AlterConfigs on the target"
 )

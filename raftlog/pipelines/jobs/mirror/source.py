@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftlog.base import dead_letters
 from raftlog.base.config.successors import TIME_DIFFERENCE, TIME_LIMITS, with_successors
 from raftlog.base.ids import (
     BROKERS_TOPICS,
@@ -22,7 +23,6 @@ from raftlog.base.ids import (
     TopicName,
     TopicPartition,
 )
-from raftlog.clients.admin import dead_letter_topics
 from raftlog.clients.admin.queries.configs import (
     SOURCES,
     TOPIC,
@@ -67,7 +67,7 @@ RECORD_CONFIGS: Final = (
 # These only tune a topic, so they are copied only if the topic sets them itself.
 TUNING_CONFIGS: Final = ("segment.bytes", "segment.ms", "min.cleanable.dirty.ratio")
 # Without this, a dead-letter topic takes no letters after its promotion. Kafka has it since 4.4.
-TAKES_LETTERS: Final = dead_letter_topics.ENABLE
+TAKES_LETTERS: Final = dead_letters.ENABLE
 MIN_ISR: Final = "min.insync.replicas"
 # Captures and mirrors with new offsets store their positions in these topics.
 STATE_PREFIXES: Final = (CAPTURE_TOPIC_PREFIX, MIRROR_POSITIONS_PREFIX)

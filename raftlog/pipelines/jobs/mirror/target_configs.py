@@ -22,6 +22,7 @@ from typing import Final
 from raftlog.base.config.successors import RETENTION_LIMITS
 from raftlog.base.config.topic import keeps_every_key
 from raftlog.base.ids import MIRROR_RETENTION_CONFIG, TopicName
+from raftlog.base.state_topics import needed_configs
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.erasure import is_ready_for_compaction
@@ -63,7 +64,7 @@ class TargetConfigs:
         self._followed.pop(name, None)
         self._own.discard(name)
         self._chosen = {each for each in self._chosen if each[0] != name}
-        return self._for_new_topic(source)
+        return {**self._for_new_topic(source), **needed_configs(name)}
 
     def _for_new_topic(self, source: Mapping[str, str]) -> dict[str, str]:
         return {**source, **(UNLIMITED if self._names_limit else {}), **self._overrides_for(source)}
@@ -103,7 +104,7 @@ class TargetConfigs:
         values = UNLIMITED | values_of(present)
         source = {**UNLIMITED, **topic.configs}
         own = self._own_limits(name, values, topic)
-        wanted = {**source, **own, **self._overrides_for(source)}
+        wanted = {**source, **own, **self._overrides_for(source), **needed_configs(name)}
         kept = self._kept(name, values, wanted, follows_source=not own)
         unset = {key: None for key in TUNING_CONFIGS if key in present and present[key].is_own}
         new_values = {**unset, **wanted, **kept}

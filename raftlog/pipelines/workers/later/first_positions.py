@@ -11,12 +11,13 @@ from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.admin.queries.shares import share_offsets
+from raftlog.clients.admin.share_defaults import START
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import Refused, Unreachable
 from raftlog.clients.records.share_groups.share_membership import new_member_id
 from raftlog.clients.records.waiting_jobs import WAITS_MS
 
-from ..group_setup import START, LaterTopics
+from ..group_setup import LaterTopics
 from .move_session import MoveSession
 
 FETCH_WAITS_MS: Final = (10, 40, 160, 640, 2560)  # A fetch must outlast storing the position.

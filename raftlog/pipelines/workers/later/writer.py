@@ -15,6 +15,7 @@ from raftlog.clients.admin.queries.configs import Resource, config_values
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.rights import lacking_rights
 from raftlog.clients.admin.queries.topics import create_if_missing
+from raftlog.clients.admin.share_defaults import START
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import NotAuthorized, Unreachable
 from raftlog.clients.records.dead_letters.retrying import BATCH_BYTES_MAX, TOPIC_CONFIGS
@@ -23,7 +24,7 @@ from raftlog.clients.records.text.record_types import Consumed
 from raftlog.clients.records.waiting_jobs import WAITS_MS, WaitingJob, partition_for
 
 from .. import logger
-from ..group_setup import START, LaterTopics, Queue
+from ..group_setup import LaterTopics, Queue
 from .first_positions import ensure_positions
 
 CONFIGS: Final = {

@@ -7,26 +7,26 @@ from contextlib import suppress
 from typing import Final
 
 from raftlog.base.codes import ApiKey
+from raftlog.base.dead_letters import ENABLE, TOPIC_NAME, default_dead_letter_topic
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Compression, Record
 from raftlog.base.protocol.letter_headers import letter_headers
 from raftlog.base.system.clocks import wall_ns
-from raftlog.clients.admin.dead_letter_topics import ENABLE, TOPIC_NAME
 from raftlog.clients.admin.holdups import Holdup
 from raftlog.clients.admin.queries.configs import TOPIC, Resource, config_values
 from raftlog.clients.admin.queries.groups import commits_of
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.shares import ShareOffset
+from raftlog.clients.admin.share_defaults import START
 from raftlog.clients.connection.brokers import is_retriable
 from raftlog.clients.connection.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.clients.records.batch_fetcher.leaders import PASSING_CODES
-from raftlog.clients.records.dead_letters.names import default_dead_letter_topic
 from raftlog.clients.records.text.record_types import Consumed
 from raftlog.pipelines.job_state.skips import Skip, requested_skips
 
 from .. import logger
 from ..delays import skips_waiting
-from ..group_setup import NO_LETTERS, START, GroupSetup, Queue
+from ..group_setup import NO_LETTERS, GroupSetup, Queue
 from ..handlers import failure_of
 
 COMMITS_BY_ID_FROM: Final = 10  # A version of OffsetCommit.

@@ -261,7 +261,7 @@ def test_the_topic_of_remote_segments_keeps_its_records() -> None:
 def test_the_topic_that_kafka_has_made_is_protected_when_a_broker_with_the_archive_registers(
     has_archive,
 ) -> None:
-    own = {"cleanup.policy": "delete", "retention.ms": "-1"}
+    own = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
     image, _ = create(cluster(()), REMOTE_METADATA_TOPIC, own)
     levels = {**image.features, **({ARCHIVE_FEATURE: 0} if has_archive else {})}
     features = [

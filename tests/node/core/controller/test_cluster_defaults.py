@@ -138,12 +138,6 @@ def test_a_minimum_in_the_brokers_files_is_not_hidden_if_none_is_stored():
     assert MINIMUM not in settled(image, settings_of()).broker_configs(1)
 
 
-def test_the_minimum_of_the_brokers_stops_no_partition():
-    image = cluster_of(3, chosen={MINIMUM: "3"})
-    image = applied(image, create(image, "orders", factor=2).records)
-    assert replication(image, settings_of())[2] == 1
-
-
 def test_a_new_topic_gets_the_lowest_factor_of_the_brokers():
     image = cluster_of(2, chosen={"default.replication.factor": "3"})
     image = with_broker(image, 3, chosen={"default.replication.factor": "2"})
@@ -176,21 +170,6 @@ def test_a_voter_without_a_broker_is_not_awaited():
         )
         image = applied(image, [record])
     assert replication(image, settings_of(voters=3)) == (1, 1, 1)
-
-
-@pytest.mark.parametrize(
-    ("topic", "factor", "chosen", "minimum"),
-    [
-        ("orders", 1, {}, 2),
-        ("orders", 2, {}, 1),
-        ("__consumer_offsets", 2, {}, 2),
-        ("__consumer_offsets", 2, {"offsets.topic.replication.factor": "2"}, 1),
-    ],
-)
-def test_the_minimum_rises_only_if_no_partition_would_stop(topic, factor, chosen, minimum):
-    image = cluster_of(3)
-    image = applied(image, create(image, topic, factor=factor).records)
-    assert replication(image, settings_of(chosen))[2] == minimum
 
 
 def test_later_choices_are_never_undone():
