@@ -198,6 +198,7 @@ class ServerConnection(FrameConnection):
         self.last_produced: Any = None  # What `fast_path` remembers of the client's last request.
         # What the Fetch handler remembers of the client's last fetch.
         self.last_fetched: Any = None
+        self.read_positions: Any = None  # Only for some consumers: see recreated_topics.py.
         self.last_replica_fetch: Any = None  # Only for a follower: see fetch_in_sync.py.
         self.session: LoginSession | None = None  # None if clients of this listener do not log in.
         self.listener_name = listener_name

@@ -25,6 +25,7 @@ COUNT = 12
 
 class Connection:
     last_fetched = None
+    read_positions = None
     notices = 0
     sends_files = False
     is_encrypted = False

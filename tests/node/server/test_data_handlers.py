@@ -239,6 +239,7 @@ class World:
             account=None,
             is_encrypted=False,
             last_fetched=None,
+            read_positions=None,
             notices=0,
         )
         self.context = RequestContext(connection, *header[:4], "PLAINTEXT")

@@ -1,9 +1,4 @@
-"""The installed librdkafka leaves a broker that has vanished, without the help of its timeouts.
-
-Brokers redirect only the releases that have passed this test. For a new release, read how it treats
-the tags of KIP-951 and whether it checks who answers (KIP-1242). Then raise its pin in
-pyproject.toml, and LIBRDKAFKA_MAX in node/server/apis/vanished_brokers.py.
-"""
+"""The installed librdkafka leaves a broker that has vanished, without the help of its timeouts."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from group_world import GROUP, World, image_of, subscription
 from msgspec.structs import replace
 
 from raftlog.base.errors import ErrorCode
-from raftlog.base.ids import METADATA_TOPIC
+from raftlog.base.ids import METADATA_TOPIC, OWN_MARKS
 from raftlog.base.protocol.consumer_protocol import encode_assignment
 from raftlog.node.core.coordinators.groups.classic.requests import MemberIdentity
 from raftlog.node.core.coordinators.groups.consumer.requests import HeartbeatReply
@@ -110,8 +110,11 @@ def test_a_commit_in_an_open_transaction_is_kept() -> None:
     assert stored(world) == [None, None, 7, None]
 
 
-@pytest.mark.parametrize(("metadata", "expected"), [("", 0), ("raftlog sql", None)])
-def test_a_stopped_group_gets_one_unless_it_keeps_state_in_its_offsets(
+@pytest.mark.parametrize(
+    ("metadata", "expected"),
+    [("", 0), ("kgo-8f3c", 0), ("raftlog-1", 0), *((f"{mark} x", None) for mark in OWN_MARKS)],
+)
+def test_a_stopped_group_gets_one_unless_it_is_one_of_raftlogs_own(
     metadata: str, expected: int | None
 ) -> None:
     world = World()

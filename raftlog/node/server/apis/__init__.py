@@ -11,6 +11,7 @@ Records
     fetch.py                       Fetch: the general path
     fetch_repeated.py              the fast path for a consumer that catches up
     fetch_in_sync.py               the fast path for a follower that is in sync
+    recreated_topics.py            tells a consumer without epochs that its topic is a new one
     vanished_brokers.py            frees the clients that wait for a vanished broker
     log_queries.py                 ListOffsets, OffsetForLeaderEpoch, DescribeProducers
     log_admin.py                   DeleteRecords, and log directories

@@ -56,6 +56,7 @@ from raftlog.node.server.answers import awaited
 from raftlog.node.server.apis.fetch_in_sync import LastReplicaFetch, suits_fast_path
 from raftlog.node.server.apis.fetch_repeated import LastFetch, may_repeat
 from raftlog.node.server.apis.produce import endpoints_of
+from raftlog.node.server.apis.recreated_topics import ReadPositions
 from raftlog.node.server.apis.vanished_brokers import VanishedBrokers
 from raftlog.node.server.authorization.access import Access
 from raftlog.node.server.authorization.needs import OPEN
@@ -137,6 +138,10 @@ class FetchHandlers:
 
         request = parse_fetch_request(body, context.api_version)
         targets = _targets_of(request.topics)
+        if request.replica_id < 0 and context.api_version < TOPIC_IDS_FROM:
+            if connection.read_positions is None:
+                connection.read_positions = ReadPositions()
+            targets = connection.read_positions.checked(targets, self._metadata.image)
         encode = partial(self.encode, context, request)
         session = _session_request(context, request, targets, encode)
         limits = self._limits(context, request)
@@ -263,6 +268,8 @@ class FetchHandlers:
         topics: _Topics = []
         leaders: set[NodeId] = set()
         self._add_results(topics, leaders, request, response.items)
+        if context.connection.read_positions is not None:
+            context.connection.read_positions.note(response.items, self._metadata.image)
         endpoints = endpoints_of(self._metadata.image, leaders, context.listener) if leaders else []
         if context.connection.notices:
             try:

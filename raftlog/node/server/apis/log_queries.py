@@ -26,6 +26,7 @@ from raftlog.node.broker.replication.partitions.read_types import (
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.core.controller.topics import check_topic_name
 from raftlog.node.network.connection import RequestContext
+from raftlog.node.server.apis.recreated_topics import ReadPositions
 from raftlog.node.server.authorization import guards
 from raftlog.node.server.authorization.items import Items
 from raftlog.node.server.dispatch.api import Api, Charge, answers
@@ -78,7 +79,7 @@ class LogQueryHandlers:
                         f"{topic}-{item.partition_index} is in the request more than once"
                     )
                 found = await self._list_offset(
-                    context.api_version, request, TopicPartition(topic, item.partition_index), item
+                    context, request, TopicPartition(topic, item.partition_index), item
                 )
                 code = ErrorCode.none
             except ApiError as error:
@@ -121,9 +122,17 @@ class LogQueryHandlers:
         }
 
     async def _list_offset(
-        self, version: int, request: Fields, partition: TopicPartition, item: Fields
+        self, context: RequestContext, request: Fields, partition: TopicPartition, item: Fields
     ) -> TimestampedOffset:
+        version = context.api_version
         timestamp_ms = item.timestamp
+        positions: ReadPositions | None = context.connection.read_positions
+        if (
+            timestamp_ms == LATEST_TIMESTAMP_MS
+            and positions is not None
+            and positions.is_restarting(*partition)
+        ):
+            timestamp_ms = EARLIEST_TIMESTAMP_MS
         if timestamp_ms < 0:
             since = SPECIAL_TIMESTAMPS.get(timestamp_ms)
             if since is None or version < since:

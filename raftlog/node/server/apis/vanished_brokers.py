@@ -40,10 +40,9 @@ FORCE_REFRESH: Final = 2  # Rule 3.
 # redirect would cancel the refresh.
 REFRESH_AFTER_S: Final = 1.0
 
-# KIP-951 defines these fields only for errors, so a redirect is sent only to releases that were
-# tested with it. Those before 2.10 never forget a broker, and would keep the wrong address.
+# Releases before 2.10 never forget a broker, and would keep the wrong address. Later ones need no
+# bound: one that ignores the tags only waits for its timeouts, as it would without a redirect.
 LIBRDKAFKA_MIN: Final = (2, 10)
-LIBRDKAFKA_MAX: Final = (2, 17)
 # Bindings append the release of librdkafka to their own, or send it under their own name.
 _LIBRDKAFKA: Final = re.compile(r".*(?:rdkafka|confluent-kafka-go)-v?(\d{1,4})\.(\d{1,4})")
 
@@ -60,7 +59,7 @@ def follows_redirects(software: tuple[str, str], *, checks_identity: bool) -> bo
     found = _LIBRDKAFKA.match("-".join(software))
     if found is None or checks_identity:
         return False
-    return LIBRDKAFKA_MIN <= (int(found[1]), int(found[2])) <= LIBRDKAFKA_MAX
+    return (int(found[1]), int(found[2])) >= LIBRDKAFKA_MIN
 
 
 def addresses_of(

@@ -4,8 +4,8 @@ Without an offset, a client starts where `auto.offset.reset` says. By default th
 the client would skip the records that were written before it noticed the partition.
 
 - When partitions are added, this applies to the groups that consume the topic or have offsets on
-  it. A stopped group is left out if those offsets have metadata: its program, such as a query,
-  keeps its own state in them, and would not recognize an offset without that state.
+  it. A stopped group of raftlog's own jobs and workers is left out. They keep their state in the
+  metadata of their offsets, and read a new partition from its start anyway.
 - When a topic is created again, this applies to the groups that consumed it when it was deleted.
 
 These offsets are *due* until they are written, and OffsetFetch already returns them. They never
@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from raftlog.base.ids import NO_LEADER_EPOCH, NO_UUID, GroupId, TopicId, TopicName
+from raftlog.base.ids import NO_LEADER_EPOCH, NO_UUID, OWN_MARKS, GroupId, TopicId, TopicName
 from raftlog.node.core.coordinators.groups.group import Group
 from raftlog.node.core.coordinators.groups.offsets import Offsets
 from raftlog.node.core.coordinators.groups.records import (
@@ -253,6 +253,10 @@ def _start(
 
 
 def _with_plain_offsets(offsets: Offsets, group_id: GroupId) -> set[TopicName]:
-    """Return the topics on which a group has offsets, none of which has metadata."""
-    marked = {name for (name, _), value in offsets.with_pending(group_id) if value.metadata}
+    """Return the topics on which a group has offsets, none of which has raftlog's own metadata."""
+    marked = {
+        name
+        for (name, _), value in offsets.with_pending(group_id)
+        if value.metadata.startswith(OWN_MARKS)
+    }
     return {name for name, _ in offsets.places(group_id)} - marked
