@@ -61,6 +61,11 @@ def print_prepared(node: PreparedNode, *, as_json: bool) -> None:
             f"if Prometheus watches the cluster, it needs the target {node.new_target}; "
             f"{node.prometheus_config} has all targets"
         )
+    if node.lacks_targets:
+        print_text(
+            f"{node.prometheus_config} has only this node as a target: add the metrics.listener "
+            "of each other node"
+        )
     if node.is_exposed:
         print_text(
             "everybody who can reach it will have access; with --secure, only those with a login"

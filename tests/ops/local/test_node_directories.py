@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import socket
 from collections.abc import Iterator
@@ -20,11 +21,13 @@ from raftlog.ops.local.files.node_files import (
     prepared_nodes,
     read_properties,
 )
+from raftlog.ops.local.monitoring.prometheus import TARGETS
 from raftlog.ops.local.up.added_nodes import add_nodes
 from raftlog.ops.local.up.base_port import ports_of
 from raftlog.ops.local.up.cluster_files import prepare
 from raftlog.ops.local.up.running import locked
 from raftlog.ops.local.up.up_options import Place
+from tests.in_process import run_here
 
 
 @pytest.fixture
@@ -281,3 +284,16 @@ def test_the_commands_for_other_nodes_have_the_shared_settings(
         [True, True, False],
         [True, False, False],
     ]
+
+
+@pytest.mark.parametrize("port", [9404, 19404], ids=["usual port", "own port"])
+def test_prometheus_gets_no_target_that_is_only_a_guess(tmp_path: Path, port: int) -> None:
+    voters = ",".join(f"{node}@127.0.0.{node}:19093" for node in (1, 2, 3))
+    output, _ = run_here(
+        *("quorum", "init", "--node-id=1", f"--voters={voters}", f"--dir={tmp_path}"),
+        f"--set=metrics.listener=127.0.0.1:{port}",
+    )
+    targets = json.loads(TARGETS.search((tmp_path / "prometheus.yml").read_text())[1])
+    nodes = (1, 2, 3) if port == 9404 else (1,)
+    assert targets == [f"127.0.0.{node}:{port}" for node in nodes]
+    assert ("has only this node as a target" in output) == (port != 9404)

@@ -146,6 +146,7 @@ class PreparedNode:
     is_exposed: bool
     awaits_vote: bool  # The node is a controller, but not yet a voter.
     new_target: str | None  # The address that the Prometheus of a running cluster lacks.
+    lacks_targets: bool  # True if the metrics addresses of the other nodes are not known.
     prometheus_config: Path
     protection: Protection | None
     is_durable: bool = False
@@ -400,6 +401,9 @@ def _prepared(
         is_exposed=bool(exposed_addresses(settings)),
         awaits_vote=request.controller is not None,
         new_target=new_target or None,
+        lacks_targets=request.running is None
+        and len(addresses.metrics) > 1
+        and _has_own_metrics_port(request, addresses),
         prometheus_config=prometheus_config,
         protection=configuration.protection,
         is_durable=is_durable(pairs),
@@ -412,6 +416,13 @@ def _prepared(
         else (),
         archive_problem=why_unusable(pairs, cluster_id=cluster_id) if must_check_archive else None,
     )
+
+
+def _has_own_metrics_port(request: _Request, addresses: _Addresses) -> bool:
+    """True if --set gives this node another port for its metrics than it would have got."""
+    usual = addresses.metrics[request.node_id]
+    given = request.overrides.get("metrics.listener", usual)
+    return given.rpartition(":")[2] != usual.rpartition(":")[2]
 
 
 def _with_further_brokers(scraped: list[str], brokers: int, taken: set[str]) -> list[str]:
@@ -448,7 +459,9 @@ def _write_for_tools(
     """
     own_metrics = metrics_address(configuration.pairs, addresses.host)
     if request.running is None:
-        scraped = list({**addresses.metrics, request.node_id: own_metrics}.values())
+        # A node with its own port shows that the others may have theirs, which are not known here.
+        others = {} if _has_own_metrics_port(request, addresses) else addresses.metrics
+        scraped = list({**others, request.node_id: own_metrics}.values())
         servers = list(addresses.clients.values())
     else:
         scraped = [*request.running.metrics, own_metrics]
