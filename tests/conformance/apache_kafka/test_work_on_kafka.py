@@ -18,9 +18,13 @@ import pytest
 from starlette.testclient import TestClient
 
 from raftlog import Admin, ClientError, Reject, work
+from raftlog.base.config.group import KEYS as GROUP_KEYS
+from raftlog.base.config.topic import KEYS as TOPIC_KEYS
 from raftlog.clients.connection.session import Session
 from raftlog.ops.console.server import make_app
+from raftlog.ops.datadir.migration import OWN_GROUP_CONFIGS
 from raftlog.testing import Cluster
+from tests.in_process import run_here
 from tests.kafka_node import JAVA, running_kafka
 from tests.pipelines.jobs.http.senders.traffic import check_http_input
 from tests.pipelines.jobs.mirror.mirror_helpers import Pair
@@ -172,3 +176,28 @@ def test_the_pages_of_the_console(servers: str, console: TestClient) -> None:
         assert (answer.status_code, text in answer.text) == (200, True), (path, answer.text)
     found = console.get("/topics/shown", params={"where": "state=paid"}).text
     assert re.findall(r'<tr id="r(\d+-\d+)"', found) == ["0-1"]
+
+
+@pytest.mark.long
+def test_raftlog_has_each_config_of_kafkas_topics_and_groups(servers: str) -> None:
+    with Admin(servers, timeout_s=60) as admin:
+        admin.create_topic("configs")
+        of_topic = eventually(
+            lambda: admin.describe_configs("topic", "configs"), ignoring=ClientError
+        )
+        of_group = admin.describe_configs("group", "configs")
+    assert sorted(of_topic.keys() - TOPIC_KEYS.keys()) == []
+    assert sorted(of_group.keys() - GROUP_KEYS.keys()) == []
+    # `raftlog migrate to-kafka` names these, because Kafka deletes them.
+    assert all(name.startswith(OWN_GROUP_CONFIGS) for name in GROUP_KEYS.keys() - of_group.keys())
+
+
+@pytest.mark.long
+def test_a_look_at_a_queue_loses_no_job(servers: str) -> None:
+    with Admin(servers, timeout_s=60) as admin:
+        admin.create_topic("looked-at")
+        admin.produce("looked-at", ["waiting"])
+        look = ("consume", "looked-at", "--share-group", "lookers", "--reject", "--count", "1")
+        assert run_here(*look, "-b", servers) == ("waiting\n", "")
+        letters = eventually(lambda: list(admin.consume("dlq.lookers")))
+        assert [each.value for each in letters] == [b"waiting"]

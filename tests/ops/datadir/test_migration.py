@@ -30,6 +30,7 @@ from raftlog.base.slices import at_once
 from raftlog.node.core.archive import records as remote
 from raftlog.node.core.archive.catalog import SNAPSHOT_FILE, Catalog
 from raftlog.node.core.archive.segments import ArchiveName, RemoteSegment, SegmentState
+from raftlog.node.core.decision import Decision
 from raftlog.node.core.metadata import records as r
 from raftlog.node.network.listener import OsNetwork
 from raftlog.node.quorum.disk.journal import KIND_NO_OP, Journal
@@ -39,8 +40,11 @@ from raftlog.node.server.node import Node
 from raftlog.node.storage.disk.files import OsFiles
 from raftlog.node.storage.side_files import checkpoints
 from raftlog.ops.datadir import plugin_settings
+from raftlog.ops.datadir.migration import from_kafka
 from raftlog.ops.local.files.node_files import read_properties
 from raftlog.ops.local.ports import free_ports
+from raftlog.testing.resetting import change_metadata
+from tests.in_process import run_here
 
 CLUSTER_ID = "MkU3OEVBNTcwNTJENDM2Qg"
 
@@ -613,3 +617,27 @@ def test_a_note_names_a_topic_that_kafka_must_not_upload(
         "note: topic t has local records whose remote segments were deleted"
         in capsys.readouterr().out
     )
+
+
+def test_each_config_that_the_other_system_lacks_is_named(tmp_path: Path) -> None:
+    pairs = prepare(tmp_path / "node")
+    stored = [
+        (r.RESOURCE_GROUP, "billing", "share.release.backoff.mode", "fixed"),
+        (r.RESOURCE_GROUP, "billing", "share.of.a.later.kafka", "1"),
+        (r.RESOURCE_TOPIC, "orders", "topic.of.a.later.kafka", "1"),
+    ]
+    records = [
+        r.ConfigRecord(resource_type=kind, resource_name=owner, name=name, value=value)
+        for kind, owner, name, value in stored
+    ]
+
+    async def store() -> None:
+        async with running(pairs) as node:
+            await change_metadata([node], lambda _: Decision(records, None))
+
+    asyncio.run(store())
+    output, _ = run_here("migrate", "to-kafka", str(tmp_path / "node"))
+    assert "Kafka 4.4 deletes share.release.backoff.mode of group billing" in output
+    notes = "\n".join(from_kafka(tmp_path / "node" / "server.properties").notes)
+    assert "share.of.a.later.kafka has no effect in raftlog, but is set for group billing" in notes
+    assert "topic.of.a.later.kafka has no effect in raftlog, but is set for topic orders" in notes

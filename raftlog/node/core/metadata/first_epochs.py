@@ -1,8 +1,8 @@
 """The first leader epochs of topics that are created again.
 
 node/core/controller/first_epochs.py chooses them. They are stored as configs of the metadata topic,
-by the names of the deleted topics. Every release keeps configs in its snapshots, and no request can
-read or change these.
+by the names of the deleted topics. Every release of raftlog keeps them in its snapshots, and no
+request can read or change them. Apache Kafka 4.4 drops them.
 """
 
 from __future__ import annotations

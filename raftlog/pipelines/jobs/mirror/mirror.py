@@ -484,8 +484,7 @@ class Mirror:
         new = {name: each.target_name for name, each in topics.items() if name not in self.topics}
         self.topics = topics
         self._ever_copied.update(topics)
-        # Copies with new offsets have no promotion, which would say this.
-        if new and not self._target.keeps_offsets and self._options.into is None:
+        if new and self._options.into is None:
             for text in other_settings(self._source, self._target_brokers, new):
                 self._say_once(text)
 
