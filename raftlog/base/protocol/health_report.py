@@ -25,6 +25,7 @@ QUEUES_BYTES_MAX: Final = 12_000
 TAKERS_MAX: Final = 5
 FAULTS_MAX: Final = 20
 DISKS_BYTES_MAX: Final = 3000
+LISTENERS_BYTES_MAX: Final = 1500
 NAME_CHARACTERS_MAX: Final = 80
 NEW_IDS_WINDOW_MS: Final = 600_000  # `IdTaker` counts over at least half of this time.
 REFUSALS_MAX: Final = 5
@@ -105,6 +106,16 @@ class Refusal(msgspec.Struct, frozen=True, omit_defaults=True):
     host: str = ""  # Empty if the limit is for all addresses together.
 
 
+class ListenerReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A registered broker whose listeners differ from those of the reporting broker, its peer."""
+
+    node: int
+    listeners: tuple[str, ...]
+    peer_listeners: tuple[str, ...]
+    is_fenced: bool = False
+    is_mismatched: bool = False  # The two can't replicate with each other.
+
+
 class HealthReport(JsonReport, frozen=True):
     """The problems of one broker.
 
@@ -130,6 +141,7 @@ class HealthReport(JsonReport, frozen=True):
     metadata_offset: int = -1
     code: str = ""  # See `compiled.running_code`. Empty up to 0.8.0.
     refusals: tuple[Refusal, ...] = ()  # Empty up to 0.8.0.
+    other_listeners: tuple[ListenerReport, ...] = ()  # Empty up to 0.9.0.
 
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]
@@ -152,6 +164,7 @@ class HealthReport(JsonReport, frozen=True):
             disks=_first_within(disks, DISKS_BYTES_MAX),
             faults=self.faults[:FAULTS_MAX],
             refusals=self.refusals[:REFUSALS_MAX],
+            other_listeners=_first_within(self.other_listeners, LISTENERS_BYTES_MAX),
         )
         return msgspec.json.encode(short).decode()
 

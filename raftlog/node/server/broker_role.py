@@ -35,6 +35,7 @@ from raftlog.node.broker.cluster.dynamic_settings import DynamicSettings
 from raftlog.node.broker.cluster.first_brokers import FirstBrokers
 from raftlog.node.broker.cluster.internal_replicas import InternalReplicas
 from raftlog.node.broker.cluster.lifecycle import BrokerLifecycle
+from raftlog.node.broker.cluster.listener_watch import ListenerWatch, listener_reports
 from raftlog.node.broker.cluster.metadata import MetadataFollower
 from raftlog.node.broker.cluster.producer_ids import ProducerIds
 from raftlog.node.broker.coordinators.groups import group_coordinators
@@ -197,6 +198,7 @@ class BrokerRole:
         self._internal_replicas = InternalReplicas(
             settings, metadata=metadata, channel=self.channel, clock=environment.clock
         )
+        self._listener_watch = ListenerWatch(node_id, metadata)
         self._create_group_services()
         self._producer_ids = ProducerIds(
             node_id=node_id, channel=self.channel, broker_epoch=lambda: logs.log_trust.broker_epoch
@@ -382,6 +384,7 @@ class BrokerRole:
                 for fault in broker.faults
             ),
             metadata_offset=image.offset,
+            other_listeners=listener_reports(image, self._settings.node_id),
             unreachable_leaders={**self._links.unreachable(), **report.unreachable_leaders},
             link_silences_ms=self._links.silences_ms(),
             queues=self.share_groups.reports(),
@@ -615,8 +618,9 @@ class BrokerRole:
             on_registered=self.replicas.registered,
             closed_in=self._logs.closed_in,
             on_predecessor=self.replicas.missing.note_predecessor,
-            wants_fence=lambda: self.replicas.fence_requests.is_wanted(
-                is_judged=self._links.is_judged
+            wants_fence=lambda: (
+                self.replicas.fence_requests.is_wanted(is_judged=self._links.is_judged)
+                or self._listener_watch.wants_fence
             ),
             on_fatal=self._must_stop,
         )

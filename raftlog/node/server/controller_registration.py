@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
@@ -18,6 +19,7 @@ from raftlog.base.environment import Environment
 from raftlog.base.errors import ErrorCode, error_for
 from raftlog.base.ids import NodeId
 from raftlog.base.protocol.apis import ApiKey
+from raftlog.base.text.shell import shell_command
 from raftlog.node.broker.cluster.controller_channel import ControllerChannel
 from raftlog.node.core.metadata.entities import BrokerEndpoint, ControllerRegistration, FeatureRange
 from raftlog.node.core.metadata.features import (
@@ -32,6 +34,8 @@ from raftlog.node.server.features import NODE_FEATURES
 FEATURES: Final = {**NODE_FEATURES, ARCHIVE_FEATURE: (0, 1), MIRROR_FEATURE: (0, 1)}
 CHECK_INTERVAL_MS: Final = 2_000
 REQUEST_TIMEOUT_MS: Final = 10_000
+
+logger = logging.getLogger(__name__)
 
 
 class Registrar:
@@ -64,6 +68,7 @@ class Registrar:
         self._incarnation_id = uuid.UUID(int=environment.random.getrandbits(128), version=4)
         self._endpoints: Mapping[str, BrokerEndpoint] = {}
         self._task: asyncio.Task[None] | None = None
+        self._has_warned = False
 
     def start(self, endpoints: Sequence[Endpoint]) -> None:
         """Begin to check the registration. Other nodes reach this controller at `endpoints`."""
@@ -97,8 +102,22 @@ class Registrar:
         features = {name: FeatureRange(*levels) for name, levels in self._features.items()}
         return registered.features == features and registered.endpoints == self._endpoints
 
+    def _warn_of_former_broker(self, image: MetadataImage) -> None:
+        node_id = self._settings.node_id
+        if self._has_warned or self._settings.is_broker or node_id not in image.brokers:
+            return
+        self._has_warned = True
+        logger.warning(
+            "node %d is registered as a broker, but its process.roles has only `controller`, so "
+            "its replicas are offline. Add `broker` again, or move them to the other brokers with "
+            "`%s`",
+            node_id,
+            shell_command("raftlog", "cluster", "decommission", node_id),
+        )
+
     async def _register_if_changed(self) -> None:
         image = self._image()
+        self._warn_of_former_broker(image)
         if not image.features or self._is_current(image.controllers.get(self._settings.node_id)):
             return
         fields: dict[str, Any] = {

@@ -18,7 +18,7 @@ from raftlog.base.protocol.archive_questions import ArchiveAnswer
 from raftlog.base.protocol.archive_report import ArchiveReport
 from raftlog.base.protocol.aside_report import AsideReport
 from raftlog.base.protocol.clocks import ClockReport
-from raftlog.base.protocol.health_report import HealthReport
+from raftlog.base.protocol.health_report import HealthReport, ListenerReport
 from raftlog.base.protocol.scrub_report import ScrubReport
 from raftlog.base.protocol.work_report import GroupWork
 from raftlog.clients.admin.acls import Acl
@@ -295,6 +295,7 @@ class Facts:
     machines: Mapping[int, str] = field(default_factory=dict)
     partitions: Sequence[Partition] | None = None
     quorum: Quorum | None = None
+    voting: frozenset[int] = frozenset()  # The quorum hears these, but their brokers do not answer.
     broker_settings: Mapping[int, Mapping[str, Setting]] | None = None
     topic_settings: Mapping[str, Mapping[str, Setting]] | None = None
     directories: Sequence[Directory] | None = None
@@ -342,6 +343,29 @@ class Facts:
     @property
     def cut_off(self) -> set[int]:
         return {node for node, broker in (self.brokers or {}).items() if broker.is_cut_off}
+
+    @property
+    def unlisted(self) -> dict[int, ListenerReport]:
+        """The registered brokers that lack the listener which this client uses."""
+        return {
+            each.node: each
+            for each in self._other_listeners
+            if each.node not in (self.brokers or {})
+        }
+
+    @property
+    def mismatched(self) -> dict[int, ListenerReport]:
+        """The fenced brokers whose listeners do not let them replicate with the others."""
+        return {
+            each.node: each
+            for each in self._other_listeners
+            if each.is_mismatched and each.is_fenced
+        }
+
+    @property
+    def _other_listeners(self) -> list[ListenerReport]:
+        reports = (report for node, report in (self.health or {}).items() if node in self.live)
+        return [each for report in reports for each in report.other_listeners]
 
     @property
     def faults(self) -> list[NodeFault]:

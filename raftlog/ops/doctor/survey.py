@@ -29,7 +29,7 @@ from raftlog.clients.connection.lookups import addresses_in, cluster_id_at
 from raftlog.clients.connection.parallel import both, in_parallel
 from raftlog.clients.connection.session import Session, parse_servers
 
-from .checks.nodes import is_missing, is_stopped
+from .checks.nodes import HEARD_MS, is_missing, is_stopped
 from .connections import AnsweringBrokers, probe
 from .facts import Broker, Clock, Facts, Quorum, Voter
 
@@ -159,6 +159,7 @@ class Survey:
             if any(is_missing(voter) for voter in view.quorum.voters):
                 time.sleep(NEW_LEADER_S)  # The leader may have just been elected.
                 view = max(self._view_of(None), view, key=lambda each: each.epoch)
+            self._facts.voting = self._voting(view)
             # The heartbeats of live brokers arrive. They may have answered before an election.
             suspects = [node for node, broker in self._nodes.items() if broker.runs_fenced]
         for node in suspects:
@@ -168,6 +169,20 @@ class Survey:
         self._facts.quorum = view.quorum
         if view.ahead_ms is not None:
             self._facts.clocks = [Clock(f"controller {view.quorum.leader}", view.ahead_ms)]
+
+    def _voting(self, view: View) -> frozenset[int]:
+        """Return the voters that the quorum hears, although they have no broker that answers."""
+        replicas = {
+            node
+            for topic in self.metadata.topics
+            for partition in topic.partitions
+            for node in partition.replica_nodes
+        }
+        absent = replicas.union(self._nodes) - self._facts.live - set(self._answering())
+        if not _heard_in(view) & absent:
+            return frozenset()
+        time.sleep(HEARD_MS / 1000)  # A node that has just failed seems to be heard until then.
+        return frozenset(_heard_in(self._view_of(None)) & absent)
 
     def _answering(self) -> list[int]:
         fenced = [node for node, broker in self._nodes.items() if broker.runs_fenced]
@@ -243,6 +258,14 @@ class Survey:
         except ClientError as problem:
             return NO_CONTROLLER if _means_no_controller(problem) else None
         return view if cluster.cluster_id == self.brokers.cluster_id else None
+
+
+def _heard_in(view: View) -> set[int]:
+    return {
+        voter.node_id
+        for voter in view.quorum.voters
+        if voter.silent_ms is not None and voter.silent_ms < HEARD_MS
+    }
 
 
 def _means_no_controller(problem: ClientError) -> bool:

@@ -14,6 +14,7 @@ import typer
 from raftlog_cli.commands.doctor import exit_status
 from raftlog_cli.main import make_app
 
+from raftlog.base.dead_letters import TOPIC_NAME
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.archive_questions import ArchiveAnswer
 from raftlog.base.protocol.archive_report import ArchiveReport, Filling, Late, Problem, Stray
@@ -31,7 +32,7 @@ from raftlog.base.protocol.health_report import (
 )
 from raftlog.base.protocol.scrub_report import DiskScrub, OpenDamage, ScrubReport
 from raftlog.clients.admin.acls import Acl
-from raftlog.clients.admin.dead_letter_topics import TOPIC_NAME, DeadLetterProblem
+from raftlog.clients.admin.dead_letter_topics import DeadLetterProblem
 from raftlog.ops.doctor.checks import CHECKS, examine, left_out
 from raftlog.ops.doctor.checks.archive import archive_notes
 from raftlog.ops.doctor.checks.disks import check_space, seconds_until_full
@@ -563,6 +564,15 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
             "topic b may keep 1.0 GiB more than retention.bytes, which is 100.0 MiB",
             "topic a may keep 7d 0h more than retention.ms, which is 1h 0m",
         ],
+    ),
+    "state-topics": (
+        {
+            "topic_settings": {
+                "_schemas": topic(cleanup_policy="delete"),
+                "_jobs.a": topic(cleanup_policy="compact"),
+            }
+        },
+        ["topic _schemas holds all schemas of the registry, but it has cleanup.policy=delete"],
     ),
     "unclean-elections": (
         {

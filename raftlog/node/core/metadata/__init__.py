@@ -5,6 +5,7 @@ entities.py       the parts of an image: brokers, controllers, topics and partit
 records.py        the record types of the log, and their encoding
 replay.py         applies records to an image
 conversions.py    converts records to entities, and back
+listeners.py      which brokers can replicate with each other
 first_epochs.py   the first leader epochs of topics that are created again
 history.py        past unclean elections and topic deletions
 persistent.py     the immutable mapping that lets images share their content

@@ -3,6 +3,7 @@
 Start with CHECKS below, which names every check and the facts that it needs.
 
     nodes.py          brokers that are down, wrong listeners, and the controller quorum
+    absent_brokers.py nodes that run, although clients find no broker there
     leaderless.py     partitions without a leader, and replicas whose logs are gone
     replicas.py       under-replicated partitions, too few replicas, and uneven placement
     machines.py       replicas or controllers that share a machine
@@ -119,6 +120,7 @@ CHECKS: Final[dict[str, Check]] = {
     "durability": Check(settings.check_durability, ("partitions", "topic_settings")),
     "defaults": Check(settings.check_defaults, ("brokers", "broker_settings")),
     "broker-settings": Check(settings.check_brokers_agree, ("broker_settings",)),
+    "state-topics": Check(settings.check_state_topics, ("topic_settings",)),
     "retention": Check(settings.check_retention, ("topic_settings",)),
     "unclean-elections": Check(settings.check_unclean, ("topic_settings",)),
     "schema-access": Check(schemas.check_schema_access, ("partitions", "broker_settings")),

@@ -61,13 +61,14 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
     """Report partitions without a leader, once for each cause."""
     by_cause: dict[tuple[bool, bool], list[Partition]] = defaultdict(list)
     for partition in facts.partitions or ():
-        if partition.leader < 0:
+        if partition.leader < 0 and not _has_unlisted_leader(facts, partition):
             is_down = bool(_down(facts, [partition]))
             is_broken = not is_down and bool(_broken(facts, [partition]))
             by_cause[is_down, is_broken].append(partition)
     for _, partitions in sorted(by_cause.items(), reverse=True):
         names = [partition.name for partition in partitions]
         down = _down(facts, partitions)
+        is_all_down = facts.voting.union(facts.mismatched).isdisjoint(down)
         broken = _broken(facts, partitions)
         fixes = [start_or_look(facts, node) for node in down[:NAMED_MAX]]
         fixes += [
@@ -80,7 +81,7 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
         if down:
             why = (
                 f"{listed(down, 'Broker')} may have records that the others lack, "
-                f"and {verb(len(down), 'is', 'are')} down."
+                f"and {verb(len(down), 'is', 'are')} {'down' if is_all_down else 'not in service'}."
             )
             if _shares_flushes(facts):
                 why += (
@@ -103,7 +104,8 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
             for partition in partitions
             if set(partition.replicas) & facts.live - set(partition.offline)
         ]
-        if electable:
+        # A restart of a node that runs brings its records back, so nothing needs to be lost.
+        if electable and is_all_down:
             lossy = (
                 f"if the records that only {listed(down or broken, 'broker')} had may be lost"
                 if down or broken
@@ -117,6 +119,12 @@ def check_leaderless(facts: Facts) -> Iterator[Finding]:
             tuple(fixes),
             tuple(map(str, names)),
         )
+
+
+def _has_unlisted_leader(facts: Facts, partition: Partition) -> bool:
+    """True if the leader is only hidden from this client. The check `brokers` reports that."""
+    unlisted = facts.unlisted
+    return any(node in unlisted and not unlisted[node].is_fenced for node in partition.isr)
 
 
 def _shares_flushes(facts: Facts) -> bool:

@@ -13,6 +13,7 @@ from raftlog.base.text.shell import KAFKA_START, shell_command
 
 from ..facts import Broker, Facts, Quorum, Voter
 from ..findings import Finding, Fix, Level, listed, verb
+from .absent_brokers import absent_broker
 
 # Voters ask the active controller for new records at least twice a second.
 SILENT_MS_MAX: Final = 5_000
@@ -55,6 +56,10 @@ def _is_refusal(reason: str) -> bool:
 def seems_down(facts: Facts, node: int) -> bool:
     """True if nothing suggests that a node runs. Only then may the doctor offer to start it."""
     broker = (facts.brokers or {}).get(node)
+    if node in facts.voting or node in facts.mismatched:
+        return False
+    if node in facts.unlisted:
+        return facts.unlisted[node].is_fenced
     if broker is None:
         return True
     if broker.runs_fenced or broker.is_listening or _is_heard(facts, broker):
@@ -132,8 +137,12 @@ def check_brokers(facts: Facts) -> Iterator[Finding]:
     brokers = facts.brokers or {}
     replicas = Counter(node for partition in facts.partitions or () for node in partition.replicas)
     most = max((len(partition.replicas) for partition in facts.partitions or ()), default=0)
-    for node in sorted({*brokers, *replicas} - facts.live - facts.cut_off):
+    for node in sorted({*brokers, *replicas, *facts.unlisted} - facts.live - facts.cut_off):
         if node in facts.faulty(Why.HUNG_DISK):  # `check_hung_disks` names the cause.
+            continue
+        start = start_command(facts, of_machine=node in facts.machines)
+        if absent := absent_broker(facts, node, start=start, partition_count=replicas[node]):
+            yield absent
             continue
         if _is_silent(facts, node):
             yield _silent_broker(facts, brokers[node], partition_count=replicas[node])
@@ -148,11 +157,12 @@ def check_brokers(facts: Facts) -> Iterator[Finding]:
                 (f"broker {node}",),
             )
             continue
+        name = brokers.get(node, f"broker {node}")
         count = replicas[node]
         if not count:
             yield Finding(
                 Level.WARNING,
-                f"{brokers[node]} is down, and has no partitions",
+                f"{name} is down, and has no partitions",
                 "No partition needs it.",
                 (
                     Fix(
@@ -182,8 +192,8 @@ def check_brokers(facts: Facts) -> Iterator[Finding]:
             )
         yield Finding(
             Level.PROBLEM,
-            f"{brokers[node]} is down"
-            if node in brokers
+            f"{name} is down"
+            if node in brokers or node in facts.unlisted
             else f"broker {node} has replicas, but is not registered",
             (
                 f"{counted(count, 'partition')} {'has' if count == 1 else 'have'} one replica "

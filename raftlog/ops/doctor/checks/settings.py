@@ -17,6 +17,7 @@ from raftlog.base.ids import (
     REPLICATION_MAX,
     TRANSACTION_STATE_TOPIC,
 )
+from raftlog.base.state_topics import lacking_configs, state_of
 from raftlog.base.text.display import duration_text, iso_time, size_text
 from raftlog.base.text.shell import KAFKA_START, Word, shell_command, with_options
 from raftlog.node.core.metadata.configs import UNCHOSEN, names_of
@@ -163,6 +164,24 @@ def check_unclean(facts: Facts) -> Iterator[Finding]:
             ),
             (Fix(for_topics("alter", topics, "--config", "unclean.leader.election.enable=false")),),
             tuple(topics),
+        )
+
+
+def check_state_topics(facts: Facts) -> Iterator[Finding]:
+    """Report topics that hold state, but whose configs let the cluster delete it."""
+    for topic, settings in sorted((facts.topic_settings or {}).items()):
+        state = state_of(topic)
+        lacking = lacking_configs(topic, {name: each.value for name, each in settings.items()})
+        if state is None or not lacking:
+            continue
+        present = listed(f"{name}={settings[name].value}" for name in lacking)
+        options = [word for name in lacking for word in ("--config", f"{name}={lacking[name]}")]
+        yield Finding(
+            Level.PROBLEM,
+            f"topic {topic} holds {state.holds}, but it has {present}",
+            f"With that, the cluster may delete records that are still needed. Then {state.loss}.",
+            (Fix(for_topics("alter", [topic], *options)),),
+            (topic,),
         )
 
 
@@ -334,7 +353,7 @@ def check_defaults(facts: Facts) -> Iterator[Finding]:
     if not brokers or facts.brokers is None:
         return
     settings = brokers[0]
-    count = facts.machine_count(facts.brokers)
+    count = facts.machine_count([*facts.brokers, *facts.unlisted])
     factor = _default_factor(settings, count)
     minimum = _number(settings, "min.insync.replicas")
     if factor > count:
