@@ -214,7 +214,9 @@ class World:
             "node.id=1\ncontroller.quorum.voters=1@h:1\nlisteners=PLAINTEXT://:1,CONTROLLER://:2\n"
             "fetch.max.bytes=5000\n"
         )
-        metadata: Any = types.SimpleNamespace(image=types.SimpleNamespace(brokers=brokers))
+        metadata: Any = types.SimpleNamespace(
+            image=types.SimpleNamespace(brokers=brokers, topics={})
+        )
         replicas: Any = self.replicas
         transactions: Any = self.transactions
         producer_ids = ProducerIdHandlers(
