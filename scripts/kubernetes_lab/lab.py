@@ -19,8 +19,8 @@ PROGRAMS: Final = Path(sys.prefix, "kubernetes")
 IMAGES: Final = PROGRAMS / "images"
 REPOSITORY: Final = "localhost/raftlog"
 NODE_ADDRESS: Final = "10.88.0.1"
-RELEASE: Final = "0.8.0"
-RELEASE_COMMIT: Final = "c499c976"
+RELEASE: Final = "0.9.0"
+RELEASE_COMMIT: Final = "279599ce"
 COMMAND_S_MAX: Final = 900
 
 

@@ -24,6 +24,7 @@ RELEASES = (
     "2c63935d",
     "41269607",
     "c499c976",
+    "279599ce",
 )
 # These releases require kio 0.6, and kio 0.7 has renamed two fields that they use. Each entry has
 # the name of a file, a text in it, and the text that works with today's kio.

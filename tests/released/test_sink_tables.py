@@ -41,10 +41,9 @@ from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column
 from raftlog.pipelines.tables.lake_partitions import PartitionField
 from tests.released.releases import RELEASES, python_of
 
-# The module has the path that it has in that release.
 REWRITE_IN_LAST_RELEASE = """
 import sys
-from raftlog.jobs.sink.stores.layout import Layout
+from raftlog.pipelines.jobs.sink.stores.layout import Layout
 for text in sys.argv[1:]:
     print(Layout.parse(text).text())
 """
