@@ -44,7 +44,7 @@ kafka.metrics.reporters leader.imbalance.per.broker.percentage
 leader.replication.throttled.replicas* local.retention.bytes* local.retention.ms*
 log.cleaner.io.buffer.load.factor* log.cleaner.io.buffer.size* log.cleaner.threads*
 log.dir.failure.timeout.ms log.flush.start.offset.checkpoint.interval.ms log.initial.task.delay.ms
-max.compaction.lag.ms* max.connection.creation.rate* max.decompressed.message.bytes*
+max.compaction.lag.ms* max.connection.creation.rate*
 max.message.bytes* message.timestamp.after.max.ms* message.timestamp.before.max.ms*
 message.timestamp.type* metadata.log.max.snapshot.interval.ms metadata.log.segment.bytes
 metadata.log.segment.ms metadata.max.idle.interval.ms metadata.max.retention.bytes

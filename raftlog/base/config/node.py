@@ -44,6 +44,7 @@ ALL_DIRECTORIES: Final = "*"  # In cordoned.log.dirs.
 # The names in `node/core/coordinators/groups/consumer/assignors.py`.
 ASSIGNOR_NAMES: Final = ("uniform", "range")
 RETENTION_SETTINGS: Final = ("log.retention.ms", "log.retention.minutes", "log.retention.hours")
+RECORD_BYTES_MAX: Final = 2**31 - 9  # The largest array of Java. As a limit, this means none.
 OFFSETS_RETENTION_MINUTES: Final = 400 * 24 * 60
 
 
@@ -637,6 +638,13 @@ class Settings(ArchiveSettings):
     )
     message_max_bytes: int = setting(
         1048588, "The largest record batch that is accepted, in bytes.", CLUSTER_WIDE, minimum=0
+    )
+    max_decompressed_message_bytes: int = setting(
+        RECORD_BYTES_MAX,
+        "The largest record that is accepted in a compressed batch, in bytes after decompression.",
+        CLUSTER_WIDE,
+        minimum=1,
+        maximum=RECORD_BYTES_MAX,
     )
     producer_id_expiration_ms: int = setting(
         86400000,

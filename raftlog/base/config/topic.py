@@ -137,6 +137,7 @@ class TopicConfig:
     compression_lz4_level: int = of("compression.lz4.level")
     compression_zstd_level: int = of("compression.zstd.level")
     max_message_bytes: int = of("message.max.bytes")
+    max_decompressed_message_bytes: int = of("max.decompressed.message.bytes")
     file_delete_delay_ms: int = of("log.segment.delete.delay.ms")
     min_insync_replicas: int = of("min.insync.replicas")
     unclean_leader_election_enable: bool = of("unclean.leader.election.enable")

@@ -19,6 +19,7 @@ from raftlog.base.protocol.compression import Compression, compress
 # decompress the first, and 0.7 ms to compress the second.
 DECOMPRESSED_INLINE_BYTES_MAX: Final = 64 * 1024
 COMPRESSED_INLINE_BYTES_MAX: Final = 8 * 1024
+GZIP_INLINE_BYTES_MAX: Final = 32 * 1024  # Of input. If that is empty blocks, it takes 2.5 ms.
 # A larger content is huge. Ordinary batches of a megabyte stay below it.
 ORDINARY_CONTENT_BYTES_MAX: Final = 4 * 2**20
 
@@ -27,7 +28,7 @@ class CodecCall[Result]:
     """Work that a generator yields. Its driver may call `run` in a thread before the next step."""
 
     def __init__(self, call: Callable[[], Result], *, is_huge: bool = False) -> None:
-        """`is_huge` marks the one call of a computation whose result may need much memory."""
+        """`is_huge` marks a call that may need much memory or time."""
         self.is_huge = is_huge
         self._call = call
         self._results: list[Result] = []
@@ -56,22 +57,33 @@ type Steps[Result] = Generator[CodecCall[Any] | None, None, Result]
 def decompressing[Result](
     read: Callable[..., Result], header: BatchHeader, batch: Any, *, size_bytes_max: int
 ) -> Steps[Result]:
-    """Return `read(header, batch, size_bytes_max=...)`, which decompresses the batch."""
+    """Return `read(header, batch, size_bytes_max=..., is_trial=...)`, which decompresses the batch.
+
+    The cost of a batch is not known before. So a trial on the event loop comes first, and then a
+    larger one in a thread. A batch that fails both is huge.
+    """
     if not header.compression:
         return read(header, batch, size_bytes_max=size_bytes_max)
-    if header.size_bytes <= DECOMPRESSED_INLINE_BYTES_MAX:
+    if is_tried_inline(header):
         with suppress(MessageTooLarge):
             inline_bytes_max = min(size_bytes_max, DECOMPRESSED_INLINE_BYTES_MAX)
-            return read(header, batch, size_bytes_max=inline_bytes_max)
-    is_huge = size_bytes_max > ORDINARY_CONTENT_BYTES_MAX
-    if is_huge:
-        call = CodecCall(partial(read, header, batch, size_bytes_max=ORDINARY_CONTENT_BYTES_MAX))
-        yield call
-        with suppress(MessageTooLarge):
-            return call.result()
-    call = CodecCall(partial(read, header, batch, size_bytes_max=size_bytes_max), is_huge=is_huge)
+            return read(header, batch, size_bytes_max=inline_bytes_max, is_trial=True)
+    ordinary_bytes_max = min(size_bytes_max, ORDINARY_CONTENT_BYTES_MAX)
+    call = CodecCall(partial(read, header, batch, size_bytes_max=ordinary_bytes_max, is_trial=True))
+    yield call
+    with suppress(MessageTooLarge):
+        return call.result()
+    call = CodecCall(partial(read, header, batch, size_bytes_max=size_bytes_max), is_huge=True)
     yield call
     return call.result()
+
+
+def is_tried_inline(header: BatchHeader) -> bool:
+    """True if `decompressing` begins with a trial on the event loop."""
+    is_gzip = header.compression == Compression.GZIP
+    return header.size_bytes <= (
+        GZIP_INLINE_BYTES_MAX if is_gzip else DECOMPRESSED_INLINE_BYTES_MAX
+    )
 
 
 def compressing(content: bytes, codec: Compression, *, level: int | None = None) -> Steps[bytes]:

@@ -2,6 +2,9 @@
 
 Snappy blocks are in the framing of snappy-java (xerial), as Java clients write them. librdkafka may
 send a single block without framing, which is read as well. LZ4 has its standard frame format.
+
+The time that a codec needs depends on its input as well as on its output: a batch may consist of
+a hundred thousand empty blocks. A *trial* gives up on such data as it does on a large content.
 """
 
 from __future__ import annotations
@@ -9,6 +12,8 @@ from __future__ import annotations
 import enum
 import io
 import struct
+import sys
+import zlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
@@ -33,6 +38,12 @@ _INT32: Final = struct.Struct(">i")
 # change. So each buffer ends with these arbitrary bytes, which a longer content overwrites.
 _CANARY: Final = bytes.fromhex("c1f59be2a7d38efb")
 SNAPPY_SIZE_CUT_OFF: Final = "the size of a snappy block is cut off"
+GZIP_WINDOW_BITS: Final = 31
+_GZIP_STEP_BYTES: Final = 32 * 1024  # Of input. zlib copies the rest of it after each member.
+# A trial reads this many blocks or members, and one more for each TRIAL_BLOCK_BYTES of its limit.
+# Clients write blocks of 32 KiB or more.
+TRIAL_BLOCKS_MIN: Final = 8
+TRIAL_BLOCK_BYTES: Final = 4096
 
 
 class Compression(enum.IntEnum):
@@ -46,7 +57,6 @@ class Compression(enum.IntEnum):
 
 
 _INTO: Final[Mapping[int, Callable[[Buffer, Buffer], Any]]] = {
-    Compression.GZIP: cramjam.gzip.decompress_into,
     Compression.LZ4: cramjam.lz4.decompress_into,
     Compression.ZSTD: cramjam.zstd.decompress_into,
 }
@@ -93,18 +103,26 @@ def decompress(data: Buffer, compression: int) -> bytes:
 
 
 def decompress_bounded(
-    data: Buffer, compression: int, *, size_bytes_max: int, expected_bytes: int = 0
+    data: Buffer,
+    compression: int,
+    *,
+    size_bytes_max: int,
+    expected_bytes: int = 0,
+    is_trial: bool = False,
 ) -> Buffer:
     """Decompress at most `size_bytes_max` bytes: a few bytes may expand to gigabytes.
 
     Raises CorruptMessage, or MessageTooLarge if there are more. `expected_bytes` is only a hint.
+    A trial also raises MessageTooLarge for data that takes much longer than its size suggests.
     """
     if compression == Compression.NONE:
         if len(data) > size_bytes_max:
             raise _too_large(size_bytes_max)
         return data
     if compression == Compression.SNAPPY:
-        return _decompress_snappy(memoryview(data), size_bytes_max=size_bytes_max)
+        return _decompress_snappy(memoryview(data), size_bytes_max, is_trial=is_trial)
+    if compression == Compression.GZIP:
+        return _decompress_gzip(memoryview(data), size_bytes_max, is_trial=is_trial)
     inflate = _INTO.get(compression)
     if inflate is None:
         raise CorruptMessage(f"unknown compression {compression}")
@@ -131,6 +149,48 @@ def decompress_bounded(
             raise _too_large(size_bytes_max)
         growth = OUTPUT_GROWTH if size_bytes < LARGE_OUTPUT_BYTES else LARGE_OUTPUT_GROWTH
         size_bytes = min(size_bytes * growth, size_bytes_max)
+
+
+def blocks_max(size_bytes_max: int, *, is_trial: bool) -> int:
+    """Return how many blocks or members may be read."""
+    return TRIAL_BLOCKS_MIN + size_bytes_max // TRIAL_BLOCK_BYTES if is_trial else sys.maxsize
+
+
+def unusual_framing() -> MessageTooLarge:
+    """Return the error with which a trial gives up."""
+    return MessageTooLarge("the framing of the batch is too costly for a trial")
+
+
+def _decompress_gzip(view: memoryview, size_bytes_max: int, *, is_trial: bool) -> bytes:
+    """Decompress all members. zlib reads empty blocks 150 times as fast as cramjam does."""
+    members_left = blocks_max(size_bytes_max, is_trial=is_trial)
+    inflater = zlib.decompressobj(GZIP_WINDOW_BITS)
+    output = io.BytesIO()
+    position = size_bytes = 0
+    while True:
+        step = view[position : position + _GZIP_STEP_BYTES]
+        try:
+            part = inflater.decompress(step, min(size_bytes_max - size_bytes + 1, sys.maxsize))
+        except zlib.error as error:
+            raise CorruptMessage(f"records can't be decompressed: {error}") from None
+        size_bytes += len(part)
+        if size_bytes > size_bytes_max:
+            raise _too_large(size_bytes_max)
+
+        position += len(step) - len(inflater.unused_data)
+        if position == len(view):
+            if not inflater.eof:
+                raise CorruptMessage("records can't be decompressed: the gzip data is cut off")
+            if len(part) == size_bytes:
+                return part
+            output.write(part)
+            return output.getvalue()
+        output.write(part)
+        if inflater.eof:
+            members_left -= 1
+            inflater = zlib.decompressobj(GZIP_WINDOW_BITS)
+        if not members_left or (is_trial and position > size_bytes + _GZIP_STEP_BYTES // 2):
+            raise unusual_framing()
 
 
 def _inflated(
@@ -179,16 +239,16 @@ def _compress_xerial(data: Buffer) -> bytes:
     return b"".join(parts)
 
 
-def _decompress_snappy(view: memoryview, *, size_bytes_max: int | None = None) -> bytes:
+def _decompress_snappy(
+    view: memoryview, size_bytes_max: int = sys.maxsize, *, is_trial: bool = False
+) -> bytes:
     parts = []
     size_bytes_left = size_bytes_max
-    for block in _snappy_blocks(view):
+    for block in _snappy_blocks(view, blocks_max(size_bytes_max, is_trial=is_trial)):
         try:
-            if size_bytes_left is not None:
-                size_bytes_left -= cramjam.snappy.decompress_raw_len(block)
-                if size_bytes_left < 0:
-                    assert size_bytes_max is not None
-                    raise _too_large(size_bytes_max)
+            size_bytes_left -= cramjam.snappy.decompress_raw_len(block)
+            if size_bytes_left < 0:
+                raise _too_large(size_bytes_max)
             parts.append(bytes(cramjam.snappy.decompress_raw(block)))
         except cramjam.DecompressionError as error:
             raise CorruptMessage(f"records can't be decompressed: {error}") from None
@@ -205,12 +265,15 @@ def is_one_snappy_stream(view: memoryview) -> bool:
     return size_bytes == len(view) and bytes(view[: len(_XERIAL_HEADER)]) == _XERIAL_HEADER
 
 
-def _snappy_blocks(view: memoryview) -> Iterator[memoryview]:
+def _snappy_blocks(view: memoryview, blocks_left: int = sys.maxsize) -> Iterator[memoryview]:
     if bytes(view[: len(XERIAL_MAGIC)]) != XERIAL_MAGIC:
         yield view
         return
     position = len(_XERIAL_HEADER)
     while position < len(view):
+        if not blocks_left:
+            raise unusual_framing()
+        blocks_left -= 1
         if position + _INT32.size > len(view):
             raise CorruptMessage(SNAPPY_SIZE_CUT_OFF)
         (size,) = _INT32.unpack_from(view, position)

@@ -49,13 +49,18 @@ class PlacedRecord(NamedTuple):
     has_value: bool
 
 
-def content_of(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:
+def content_of(
+    header: BatchHeader, batch: Buffer, *, size_bytes_max: int, is_trial: bool = False
+) -> bytes:
     """Return the decompressed records of a batch.
 
     Raises CorruptMessage, or MessageTooLarge beyond `size_bytes_max`.
     """
     payload = memoryview(batch)[HEADER_BYTES : header.size_bytes]
-    return bytes(decompress_bounded(payload, header.compression, size_bytes_max=size_bytes_max))
+    codec = header.compression
+    return bytes(
+        decompress_bounded(payload, codec, size_bytes_max=size_bytes_max, is_trial=is_trial)
+    )
 
 
 def uncompressed(header: BatchHeader, batch: Buffer, *, size_bytes_max: int) -> bytes:

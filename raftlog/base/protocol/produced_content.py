@@ -9,6 +9,7 @@ other threads.
 from __future__ import annotations
 
 import struct
+import sys
 import zlib
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -16,11 +17,16 @@ from typing import Final, NamedTuple
 from raftlog.base.errors import CorruptMessage, MalformedBatch
 from raftlog.base.protocol.batches import HEADER_BYTES, BatchHeader
 from raftlog.base.protocol.compression import (
+    GZIP_WINDOW_BITS,
     SNAPPY_SIZE_CUT_OFF,
     Compression,
+    blocks_max,
     decompress_bounded,
     is_one_snappy_stream,
+    unusual_framing,
 )
+
+FLAWED_TRIAL_BYTES_MAX: Final = 64 * 1024
 
 _LZ4_MAGIC: Final = b"\x04\x22\x4d\x18"
 _LZ4_HEADER_BYTES: Final = 7  # Magic, flags, block size and checksum.
@@ -31,7 +37,6 @@ _LZ4_CONTENT_CHECKSUM: Final = 0x04
 _LZ4_DICTIONARY: Final = 0x01
 _LZ4_BLOCK_SIZE_MASK: Final = 0x7FFFFFFF
 _LZ4_EMPTY_BLOCK: Final = b"\0\0\0\x80"
-_GZIP_WINDOW_BITS: Final = 31
 _GZIP_SIZE_BYTES: Final = 4  # A member ends with the size of its content.
 # The CRC and the size of an empty member, and the start of the next member. If these bytes are
 # part of the data instead, the batch is only compressed again without need.
@@ -48,15 +53,20 @@ class Content(NamedTuple):
     has_flawed_framing: bool = False  # Kafka ignores the flaw, but other readers may not.
 
 
-def produced_content(header: BatchHeader, batch: bytes, *, size_bytes_max: int) -> Content:
+def produced_content(
+    header: BatchHeader, batch: bytes, *, size_bytes_max: int, is_trial: bool = False
+) -> Content:
     """Decompress a batch, if Kafka can decompress it.
 
-    Raises MalformedBatch, or MessageTooLarge beyond `size_bytes_max`.
+    Raises MalformedBatch, or MessageTooLarge beyond `size_bytes_max`. A trial also gives up on a
+    large batch whose framing has a flaw, because the content has to be compressed again.
     """
     payload = memoryview(batch)[HEADER_BYTES:]
     codec = header.compression
     try:
-        return decompressed_payload(payload, codec, size_bytes_max=size_bytes_max)
+        content = decompressed_payload(
+            payload, codec, size_bytes_max=size_bytes_max, is_trial=is_trial
+        )
     except MalformedBatch as error:
         records = None
         if SNAPPY_SIZE_CUT_OFF in str(error):
@@ -67,14 +77,23 @@ def produced_content(header: BatchHeader, batch: bytes, *, size_bytes_max: int) 
             records = _padded_gzip(payload, size_bytes_max)
         if records is None:
             raise
-        return Content(records, has_flawed_framing=True)
+        content = Content(records, has_flawed_framing=True)
+    if is_trial and content.has_flawed_framing and len(content.records) > FLAWED_TRIAL_BYTES_MAX:
+        raise unusual_framing()
+    return content
 
 
-def decompressed_payload(payload: memoryview, codec: int, *, size_bytes_max: int) -> Content:
+def decompressed_payload(
+    payload: memoryview, codec: int, *, size_bytes_max: int, is_trial: bool = False
+) -> Content:
     """Like `produced_content`, for the bytes after a batch's header, and without a second try."""
-    frame = payload[: _lz4_frame_bytes(payload)] if codec == Compression.LZ4 else payload
+    frame = payload
+    if codec == Compression.LZ4:
+        frame = payload[: _lz4_frame_bytes(payload, blocks_max(size_bytes_max, is_trial=is_trial))]
     try:
-        records = bytes(decompress_bounded(frame, codec, size_bytes_max=size_bytes_max))
+        records = bytes(
+            decompress_bounded(frame, codec, size_bytes_max=size_bytes_max, is_trial=is_trial)
+        )
     except CorruptMessage as error:
         raise MalformedBatch(str(error)) from None
 
@@ -106,7 +125,7 @@ def _padded_snappy(payload: memoryview, size_bytes_max: int) -> bytes | None:
 
 def _padded_gzip(payload: memoryview, size_bytes_max: int) -> bytes | None:
     """Return the content of an intact gzip member, if the bytes after it do not begin another."""
-    inflater = zlib.decompressobj(_GZIP_WINDOW_BITS)
+    inflater = zlib.decompressobj(GZIP_WINDOW_BITS)
     try:
         records = inflater.decompress(payload, size_bytes_max)
     except zlib.error:
@@ -163,8 +182,11 @@ def _lz4_header_bytes(flags: int) -> int:
     return _LZ4_HEADER_BYTES + (8 if flags & _LZ4_CONTENT_SIZE else 0)
 
 
-def _lz4_frame_bytes(payload: memoryview) -> int:
-    """Return the size of the first frame. Kafka reads no further. Raises MalformedBatch."""
+def _lz4_frame_bytes(payload: memoryview, blocks_left: int = sys.maxsize) -> int:
+    """Return the size of the first frame. Kafka reads no further.
+
+    Raises MalformedBatch, or MessageTooLarge if the frame has more than `blocks_left` blocks.
+    """
     if len(payload) < _LZ4_HEADER_BYTES or bytes(payload[: len(_LZ4_MAGIC)]) != _LZ4_MAGIC:
         raise MalformedBatch("the records are not an LZ4 frame")
     flags = payload[len(_LZ4_MAGIC)]
@@ -177,6 +199,9 @@ def _lz4_frame_bytes(payload: memoryview) -> int:
     checksum_bytes = 4 if flags & _LZ4_BLOCK_CHECKSUMS else 0
     # Each block begins with its size. The size 0 is the end mark.
     while size := int.from_bytes(payload[position : position + 4], "little") & _LZ4_BLOCK_SIZE_MASK:
+        if not blocks_left:
+            raise unusual_framing()
+        blocks_left -= 1
         position += 4 + size + checksum_bytes
     # Kafka takes an empty block for the end mark, so only the last block may be empty.
     if bytes(payload[position : position + 4]) == _LZ4_EMPTY_BLOCK:

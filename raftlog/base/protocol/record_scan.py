@@ -8,10 +8,11 @@ Source: https://kafka.apache.org/documentation/#record, and Kafka's LogValidator
 
 from __future__ import annotations
 
+from codecs import utf_8_decode
 from types import FunctionType
 from typing import TYPE_CHECKING, Final
 
-from raftlog.base.errors import MalformedBatch
+from raftlog.base.errors import InvalidRecord, MalformedBatch
 from raftlog.base.ids import NO_TIMESTAMP
 from raftlog.base.protocol.batches import BatchHeader
 from raftlog.base.protocol.record_fields import SMALL_NUMBERS, read_varint
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
 
 STEP_ITEMS: Final = 1000  # Records and record headers in one step: about 1 ms, if not compiled.
 UNUSUAL_RECORD_ITEMS: Final = 8  # An unusual record costs as much as this many usual ones.
+UNUSUAL_HEADER_ITEMS: Final = 3
+KEY_BYTES_PER_ITEM: Final = 64  # The keys of headers are decoded, so their bytes count as work.
+KEY_STEP_BYTES: Final = STEP_ITEMS * KEY_BYTES_PER_ITEM
 # The errors reported for one batch. More could make the response larger than the request.
 RECORD_ERRORS_MAX: Final = 1000
 UNBOUNDED_MS: Final = 2**72  # Beyond any timestamp that a record can encode.
@@ -184,9 +188,11 @@ def _end_of_usual_headers(content: bytes, at: i64, count: i64) -> i64:
         if byte < 0x80:
             key_at = at + 1
             at += FIELD_BYTES[byte]
-        else:
-            key_at = at + 2 if content[at + 1] < 0x80 else at + 3
+        elif content[at + 1] < 4:  # A key of 256 bytes or more is unusual.
+            key_at = at + 2
             at = end_of_long_field(content, at)
+        else:
+            raise IndexError
         byte = content[at]  # This also proves that the key ends within the content.
         # Decoding a key takes 50 ns. A loop over 11 bytes takes 15 ns if compiled, else 500 ns.
         if not (_IS_COMPILED and _is_ascii(content, key_at, at)):
@@ -214,10 +220,15 @@ class RecordScan:
         newest_ms: int,
         start: int = 0,
         checks_offsets: bool = True,
+        record_bytes_max: int = BEYOND,
     ) -> None:
-        """`content` has the decompressed records, from `start` on."""
+        """`content` has the decompressed records, from `start` on.
+
+        `record_bytes_max` limits the length that each record states.
+        """
         self.header = header
-        self._content = content
+        self.content = content  # It may be taken away between two steps, and given back.
+        self._record_bytes_max = record_bytes_max
         self._checks_offsets = checks_offsets
         self._needs_keys = needs_keys
         self._oldest_ms = oldest_ms
@@ -227,6 +238,9 @@ class RecordScan:
         # A record may have millions of headers, so a step can end inside it.
         self._headers_left = 0
         self._record_end = 0
+        # The part of the last header's key that is still to be decoded.
+        self._key_at = 0
+        self._key_end = 0
         self.item_count = 0  # The work so far, counted in usual records and headers.
         self.largest_ms = -UNBOUNDED_MS
         self.keyless_count = 0
@@ -237,7 +251,7 @@ class RecordScan:
     def step(self) -> bool:
         """Read about STEP_ITEMS records and headers. True if there are more.
 
-        Raises MalformedBatch.
+        Raises MalformedBatch, or InvalidRecord if a record is too large.
         """
         count = self.header.record_count
         item_count_max = self.item_count + STEP_ITEMS
@@ -252,7 +266,7 @@ class RecordScan:
         except IndexError:
             raise self._malformed("is missing, cut off or has an invalid varint") from None
 
-        extra_bytes = len(self._content) - self._at
+        extra_bytes = len(self.content) - self._at
         if extra_bytes:
             raise MalformedBatch(
                 f"the record batch has {extra_bytes} bytes after its {count} records"
@@ -263,7 +277,7 @@ class RecordScan:
         """Pass over usual records. True if there was any."""
         base_ms = self.header.base_timestamp_ms
         at, index, header_count, largest_delta_ms = skip_usual_records(
-            self._content,
+            self.content,
             self._at,
             self._index,
             min(self._index + count_max, self.header.record_count),
@@ -273,19 +287,38 @@ class RecordScan:
         )
         if index == self._index:
             return False
+        if at - self._at > self._record_bytes_max:
+            self._check_sizes(index - self._index)
         self.item_count += index - self._index + header_count
         self.largest_ms = max(self.largest_ms, base_ms + largest_delta_ms)
         self._at = at
         self._index = index
         return True
 
+    def _check_sizes(self, count: int) -> None:
+        """Check the sizes of the next records, whose lengths are known to be readable."""
+        self.item_count += count
+        at = self._at
+        for _ in range(count):
+            size, at = read_varint(self.content, at)
+            self._check_size(size)
+            at += size
+
+    def _check_size(self, size: int) -> None:
+        if size > self._record_bytes_max:
+            raise InvalidRecord(
+                f"a record takes {size} bytes when decompressed: "
+                f"more than max.decompressed.message.bytes {self._record_bytes_max}"
+            )
+
     def _read_record(self) -> None:
         """Read any record, up to its headers. Raises IndexError, MalformedBatch."""
-        content = self._content
+        content = self.content
         self.item_count += UNUSUAL_RECORD_ITEMS
         size, at = _read_int(content, self._at)
         if size < 0:
             raise self._malformed(f"has the length {size}")
+        self._check_size(size)
         self._record_end = at + size
 
         # Skip one byte of attributes, which are unused.
@@ -306,23 +339,29 @@ class RecordScan:
             self._end_record()
 
     def _read_header(self) -> None:
-        content = self._content
-        self.item_count += 2
-        if content[self._at] & 1:
-            raise self._malformed("has a header with a null key")
-        _, key_at = _read_int(content, self._at)
-        key_end = _skip_bytes(content, self._at)
-        self._at = _skip_bytes(content, key_end)
+        """Read the next header, or the next part of a long key."""
+        content = self.content
+        if self._key_at == self._key_end:
+            if content[self._at] & 1:
+                raise self._malformed("has a header with a null key")
+            key_bytes, self._key_at = _read_int(content, self._at)
+            self._key_end = self._key_at + key_bytes
+            self._at = _skip_bytes(content, self._key_end)
+
+        end = min(self._key_end, self._key_at + KEY_STEP_BYTES)
         try:
-            content[key_at:key_end].decode()
+            _, decoded_bytes = utf_8_decode(content[self._key_at : end], None, end == self._key_end)
         except UnicodeDecodeError:  # Kafka stores such a key, but Python's consumers stop at it.
             raise self._malformed("has a header whose key is not UTF-8") from None
-        self._headers_left -= 1
-        if not self._headers_left:
-            self._end_record()
+        self.item_count += UNUSUAL_HEADER_ITEMS + decoded_bytes // KEY_BYTES_PER_ITEM
+        self._key_at += decoded_bytes
+        if self._key_at == self._key_end:
+            self._headers_left -= 1
+            if not self._headers_left:
+                self._end_record()
 
     def _end_record(self) -> None:
-        if self._at > len(self._content):
+        if self._at > len(self.content):
             raise self._malformed("is cut off")
         if self._at != self._record_end:
             raise self._malformed("has a length that does not match its fields")

@@ -197,14 +197,15 @@ class JointAppends:
 
         start = HEADER_BYTES - CRC_START
         if codec:
+            payload = memoryview(content)[start:]
             try:
                 content, has_flawed_framing = decompressed_payload(
-                    memoryview(content)[start:], codec, size_bytes_max=DECOMPRESSED_INLINE_BYTES_MAX
+                    payload, codec, size_bytes_max=DECOMPRESSED_INLINE_BYTES_MAX, is_trial=True
                 )
             except ApiError:
-                self.turn_work += codec_work(codec, DECOMPRESSED_INLINE_BYTES_MAX)
+                self.turn_work += codec_work(codec, len(payload), DECOMPRESSED_INLINE_BYTES_MAX)
                 return False
-            self.turn_work += codec_work(codec, len(content))
+            self.turn_work += codec_work(codec, len(payload), len(content))
             if has_flawed_framing:
                 return False
             start = 0

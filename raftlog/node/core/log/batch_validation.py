@@ -7,9 +7,16 @@ from __future__ import annotations
 
 from raftlog.base.errors import InvalidTimestamp, MessageTooLarge
 from raftlog.base.protocol.batches import HEADER_BYTES, LOG_APPEND_TIME, build_batch
-from raftlog.base.protocol.codec_calls import Steps, compressing, decompressing
+from raftlog.base.protocol.codec_calls import (
+    DECOMPRESSED_INLINE_BYTES_MAX,
+    CodecCall,
+    Steps,
+    compressing,
+    decompressing,
+)
 from raftlog.base.protocol.compression import Compression
 from raftlog.base.protocol.produced_content import produced_content
+from raftlog.base.protocol.record_scan import RecordScan
 from raftlog.node.core.log.intake import STORED_CONTENT_BYTES_MAX, UnvalidatedBatch
 
 
@@ -28,54 +35,75 @@ class BatchValidation:
     def __init__(self, unvalidated: UnvalidatedBatch) -> None:
         self.unvalidated = unvalidated
         self.steps = self._validate()
-        self.content_bytes = 0  # Decompressed.
         self.item_count = 0  # See `RecordScan.item_count`.
+        self.content_bytes = 0  # Decompressed.
+        self.compressed_bytes = 0  # The size of the content, if the steps compress it again.
+        self._scan: RecordScan | None = None  # While the records are checked.
+
+    def drop_content(self, *, is_huge: bool) -> CodecCall[None] | None:
+        """Free the memory of the decompressed records, if the steps are checking them.
+
+        Return the call that brings them back. Its `result` must be taken before the next step.
+        """
+        scan = self._scan
+        _, batch, header, _, _ = self.unvalidated
+        if scan is None or not header.compression:
+            return None
+        scan.content = b""
+
+        def decompress_again() -> None:
+            scan.content, _ = produced_content(header, batch, size_bytes_max=self.content_bytes)
+
+        return CodecCall(decompress_again, is_huge=is_huge)
 
     def _validate(self) -> Steps[bytes]:
-        intake, batch, header, _, is_required = self.unvalidated
+        intake, batch, header, _, _ = self.unvalidated
         if header.attributes & LOG_APPEND_TIME:
             raise InvalidTimestamp("Producer should not set timestamp type to LogAppendTime.")
 
-        # Uncompressed records are read in place, because many large batches may wait for steps.
-        content = batch
-        start = HEADER_BYTES
-        has_flawed_framing = False
-        if header.compression:
-            size_bytes_max = intake.content_bytes_max
-            if not is_required:
-                size_bytes_max = max(size_bytes_max, STORED_CONTENT_BYTES_MAX)
-            content, has_flawed_framing = yield from decompressing(
-                produced_content, header, batch, size_bytes_max=size_bytes_max
-            )
-            start = 0
-        largest_ms = yield from self._scan(content, start)
+        scan, has_flawed_framing = yield from self._open()
+        yield from self._check(scan)
 
         codec = Compression(header.compression) if intake.codec is None else intake.codec
         if codec != header.compression or has_flawed_framing:
-            payload = yield from compressing(content[start:], codec, level=intake.level)
-        elif largest_ms != header.max_timestamp_ms:
+            content = scan.content if header.compression else batch[HEADER_BYTES:]
+            self.compressed_bytes = len(content)
+            payload = yield from compressing(content, codec, level=intake.level)
+        elif scan.largest_ms != header.max_timestamp_ms:
             payload = batch[HEADER_BYTES:]
         else:
             return batch
-        corrected = header._replace(max_timestamp_ms=largest_ms)
-        converted = build_batch(corrected, payload, compression=codec)
-        if len(converted) > intake.message_bytes_max:
+        if HEADER_BYTES + len(payload) > intake.message_bytes_max:
             raise MessageTooLarge(
-                f"the record batch takes {len(converted)} bytes as {codec.name.lower()}: "
-                f"more than max.message.bytes {intake.message_bytes_max}"
+                f"the record batch takes {HEADER_BYTES + len(payload)} bytes as "
+                f"{codec.name.lower()}: more than max.message.bytes {intake.message_bytes_max}"
             )
-        return converted
+        corrected = header._replace(max_timestamp_ms=scan.largest_ms)
+        return build_batch(corrected, payload, compression=codec)
 
-    def _scan(self, content: bytes, start: int) -> Steps[int]:
-        """Check the records, and return their largest timestamp."""
-        intake, _, header, now_ms, _ = self.unvalidated
+    def _open(self) -> Steps[tuple[RecordScan, bool]]:
+        """Return a scan of the records, and whether their framing has a flaw."""
+        intake, batch, header, now_ms, is_required = self.unvalidated
+        if not header.compression:
+            # The records are read in place, because many large batches may wait for steps.
+            return intake.scan(header, batch, HEADER_BYTES, now_ms), False
+        size_bytes_max = intake.content_bytes_max
+        if not is_required:
+            size_bytes_max = max(size_bytes_max, STORED_CONTENT_BYTES_MAX)
+        self.content_bytes = DECOMPRESSED_INLINE_BYTES_MAX  # A failed trial may write this much.
+        content, has_flawed_framing = yield from decompressing(
+            produced_content, header, batch, size_bytes_max=size_bytes_max
+        )
         self.content_bytes = len(content)
-        scan = intake.scan(header, content, start, now_ms)
+        return intake.scan(header, content, 0, now_ms), has_flawed_framing
+
+    def _check(self, scan: RecordScan) -> Steps[None]:
+        self._scan = scan
         try:
             while scan.step():
                 self.item_count = scan.item_count
                 yield None
         finally:
             self.item_count = scan.item_count
-        intake.check_records(scan, now_ms)
-        return scan.largest_ms
+            self._scan = None
+        self.unvalidated.intake.check_records(scan, self.unvalidated.now_ms)

@@ -7,7 +7,7 @@ work. Every batch is validated, unless `log.validate.all.batches` is false. Then
 - The topic has another compression than the batch.
 - The batch's largest timestamp is out of bounds. The error must name the records.
 - The batch's largest timestamp is before that of its first record. The header must be corrected.
-- The topic is compacted, or limits how old timestamps may be.
+- The topic is compacted, or limits how old timestamps or how large decompressed records may be.
 
 Source: KIP-280 (keys), KIP-32, KIP-937 (timestamps), KIP-390 (levels), KIP-467 (errors of single
 records).
@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from raftlog.base.config.node import RECORD_BYTES_MAX
 from raftlog.base.config.topic import TopicConfig
 from raftlog.base.environment import Buffer
 from raftlog.base.errors import InvalidRecord, InvalidTimestamp
@@ -29,7 +30,7 @@ from raftlog.base.protocol.batches import (
     validate,
 )
 from raftlog.base.protocol.compression import Compression
-from raftlog.base.protocol.record_scan import STEP_ITEMS, RecordScan, skip_usual_records
+from raftlog.base.protocol.record_scan import BEYOND, STEP_ITEMS, RecordScan, skip_usual_records
 
 # The largest size of a decompressed batch, as a multiple of `max.message.bytes`. This protects
 # against decompression bombs.
@@ -82,9 +83,13 @@ class Intake:
             LOG_APPEND_TIME if self.codec is None else LOG_APPEND_TIME | COMPRESSION_MASK
         )
         self._attributes = 0 if self.codec is None else int(self.codec)
-        self._ahead_ms_max = (
-            ALWAYS if self._is_compacted or self._before_ms_max != INT64_MAX else self._after_ms_max
+        self._record_bytes_max = config.max_decompressed_message_bytes  # In compressed batches.
+        has_record_rules = (
+            self._is_compacted
+            or self._before_ms_max != INT64_MAX
+            or self._record_bytes_max < RECORD_BYTES_MAX
         )
+        self._ahead_ms_max = ALWAYS if has_record_rules else self._after_ms_max
         self.message_bytes_max = config.max_message_bytes
         self.content_bytes_max = config.max_message_bytes * DECOMPRESSED_TO_MESSAGE_MAX
 
@@ -130,6 +135,8 @@ class Intake:
         )
         if index != record_count or end != len(content):
             return -1
+        if end > self._record_bytes_max and attributes & COMPRESSION_MASK:
+            return -1
         if base_timestamp_ms + largest_delta_ms != max_timestamp_ms:
             return -1
         return header_count
@@ -158,6 +165,7 @@ class Intake:
             needs_keys=self._is_compacted,
             oldest_ms=oldest_ms,
             newest_ms=newest_ms,
+            record_bytes_max=self._record_bytes_max if header.compression else BEYOND,
         )
 
     def _time_bounds_ms(self, now_ms: int) -> tuple[int, int]:

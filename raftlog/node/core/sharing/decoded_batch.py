@@ -46,7 +46,9 @@ class DecodedBatch:
         payload = memoryview(batches)[HEADER_BYTES : self.header.size_bytes]
         codec = self.header.compression
         with suppress(CorruptMessage, MessageTooLarge):  # Then `cut` finds no record.
-            content = decompress_bounded(payload, codec, size_bytes_max=CONTENT_BYTES_MAX)
+            content = decompress_bounded(
+                payload, codec, size_bytes_max=CONTENT_BYTES_MAX, is_trial=True
+            )
             self._content = bytes(content)
 
     def cut(self, offset: Offset, count_max: int) -> Generator[None, None, bytes | None]:

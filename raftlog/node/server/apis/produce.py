@@ -340,11 +340,13 @@ class ProduceHandler:
 
         The other batches of the request are appended already.
         """
+        host, _, _ = context.connection.peer.rpartition(":")
+        client = (context.principal, host, context.client_id)
         validated: list[tuple[_Place, TopicPartition, bytes]] = []
         async for place, name, batch in paced(appends.late):
             outcomes, index = place
             try:
-                records = batch if isinstance(batch, bytes) else await batch.finish()
+                records = batch if isinstance(batch, bytes) else await batch.finish(client)
                 validated.append((place, name, records))
             except Exception as error:
                 if isinstance(error, MalformedBatch):

@@ -38,7 +38,7 @@ def small_content(header: BatchHeader, batch: Buffer) -> bytes | None:
     if header.size_bytes > ON_LOOP_BYTES_MAX:
         return None
     try:
-        return content_of(header, batch, size_bytes_max=ON_LOOP_BYTES_MAX)
+        return content_of(header, batch, size_bytes_max=ON_LOOP_BYTES_MAX, is_trial=True)
     except CorruptMessage, MessageTooLarge:
         return None
 
