@@ -400,6 +400,9 @@ class Files(Protocol):
     async def replace_later(self, path: str, content: bytes) -> None:
         """As `replace`, off the event loop."""
 
+    def reserved_bytes(self, path: str) -> int:
+        """Return about how much reserved space a file has after its end."""
+
     def space(self, path: str) -> Space:
         """Return the space of the file system of a directory."""
 

@@ -38,6 +38,7 @@ from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage, diffe
 from raftlog.node.core.metadata.operator_log import log_lines
 from raftlog.node.core.metadata.replay import apply_in_slices
 from raftlog.node.quorum.states import CommittedBatch, Leadership
+from raftlog.node.storage.disk.free_space import has_room_for_new_metadata
 
 type Listener = Callable[[MetadataImage, MetadataDelta], None]
 type Reply = Mapping[str, Any]
@@ -81,7 +82,10 @@ class Controller:
         self._listeners: list[Listener] = []
         self._registration_offsets: dict[NodeId, Offset] = {}
         self._timers = Timers()  # They run while this controller is active.
-        self._decisions = Decisions(settings, environment.clock, deactivate=self._deactivate)
+        self._files = environment.files
+        self._decisions = Decisions(
+            settings, environment.clock, deactivate=self._deactivate, has_room=self._has_room
+        )
         self._fencing = Fencing(
             settings,
             self._clock,
@@ -298,6 +302,11 @@ class Controller:
         self._timers.every(
             self._settings.delegation_token_expiry_check_interval_ms, self._remove_expired_tokens
         )
+
+    def _has_room(self, image: MetadataImage) -> bool:
+        """True if the metadata may grow. One full machine does not stop the others."""
+        are_all_full = self._faults.are_all_full(image)
+        return not are_all_full or has_room_for_new_metadata(self._files, self._settings)
 
     def _deactivate(self, reason: str) -> None:
         self._timers.cancel()

@@ -29,7 +29,13 @@ from msgspec import Struct, field
 
 from raftlog.base.config.node import Settings
 from raftlog.base.environment import Clock
-from raftlog.base.errors import ApiError, NotController, RecordListTooLarge, RequestTimedOut
+from raftlog.base.errors import (
+    ApiError,
+    NotController,
+    PolicyViolation,
+    RecordListTooLarge,
+    RequestTimedOut,
+)
 from raftlog.base.ids import ControllerEpoch, Offset
 from raftlog.base.slices import SliceScheduler
 from raftlog.node.core.controller.restarts import Restarts
@@ -52,6 +58,8 @@ type Decide = Callable[
     [MetadataImage], Decision[r.MetadataRecord, Any] | Deciding[r.MetadataRecord, Any]
 ]
 
+# The records that programs add in unlimited numbers. See node/core/margin.py.
+_ADDING: Final = frozenset({r.PartitionRecord, r.AccessControlEntryRecord, r.DelegationTokenRecord})
 _FINISHED: Final = object()
 
 logger = logging.getLogger(__name__)
@@ -100,17 +108,23 @@ class Decisions:
     """
 
     def __init__(
-        self, settings: Settings, clock: Clock, *, deactivate: Callable[[str], None]
+        self,
+        settings: Settings,
+        clock: Clock,
+        *,
+        deactivate: Callable[[str], None],
+        has_room: Callable[[MetadataImage], bool] = lambda _image: True,
     ) -> None:
         """Create the queue of an inactive controller.
 
         `deactivate` is called if an entry can't be written. The controller must stop then, because
-        its later decisions depend on that entry.
+        its later decisions depend on that entry. `has_room` tells whether the metadata may grow.
         """
         self.image: MetadataImage | None = None
         self.restarts = Restarts(settings)
         self._settings = settings
         self._deactivate = deactivate
+        self._has_room = has_room
         self._log: Proposals
         self._epoch: ControllerEpoch = 0
         self._slices = SliceScheduler(clock)
@@ -169,6 +183,7 @@ class Decisions:
             NotController: This controller is not active. The decision may still take effect.
             RequestTimedOut: Too many requests are waiting.
             RecordListTooLarge: A record exceeds RECORD_BYTES_MAX.
+            PolicyViolation: The decision adds something, and all disks are full.
         """
         if self.image is None:
             raise NotController(f"node {self._settings.node_id} is not the active controller")
@@ -236,6 +251,12 @@ class Decisions:
             # The reply may depend on earlier decisions that are not committed yet.
             self._reply_in_order(_Waiting((), decision.reply, future))
             return
+
+        if not _ADDING.isdisjoint(map(type, decision.records)) and not self._has_room(image):
+            raise PolicyViolation(
+                "the disks of the cluster are nearly full, so no topic, partition, ACL or token "
+                "can be added until there is room; run `raftlog doctor`"
+            )
 
         # Encode first: if a record is too large, the working image must stay unchanged.
         encoded = yield from _encode(decision.records, metadata_version=image.metadata_version)

@@ -53,6 +53,11 @@ class Faults:
     def unfit_leaders(self) -> frozenset[NodeId]:
         return self._judge.unfit_leaders(now_ms=self._clock.monotonic_ms())
 
+    def are_all_full(self, image: MetadataImage) -> bool:
+        """True if each live broker has a full disk."""
+        brokers = image.brokers.values()
+        return all(self._judge.is_full(each.node_id) for each in brokers if not each.fenced)
+
     def note_heartbeat(self, request: Any, *, committed: MetadataImage) -> bool:
         """Note how far a broker has read the metadata. Return True if it should send reports."""
         broker = committed.brokers.get(request.broker_id)

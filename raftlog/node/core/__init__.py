@@ -13,6 +13,7 @@ security/        users, ACLs and quotas
 telemetry/       the metrics that clients push
 clock_votes.py   the time on which the majority of the machines agree
 decision.py      the result of a decider: records to commit, and a reply
+margin.py        which writes may use which part of the disk margin
 overload.py      whether this process runs on an overloaded machine
 progress.py      the limits and the facts by which links, disks and writes are judged
 token_bucket.py  a rate limiter

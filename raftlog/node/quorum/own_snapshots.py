@@ -8,6 +8,8 @@ A start replays the log after the latest snapshot. `metadata.log.max.record.byte
 allows 20 MiB by default, and replaying that takes seconds. So an early snapshot is written as soon
 as that is much less work than the replay. An early snapshot deletes no log: a controller that was
 down for a short time can then catch up without a snapshot.
+
+On a full disk, the log has to fit into the margin. So snapshots and segments then come sooner.
 """
 
 from __future__ import annotations
@@ -28,6 +30,9 @@ LARGE_BATCH_BYTES: Final = 16 * 1024
 EARLY_BYTES_MIN: Final = 2**20  # About 25,000 changes of partitions.
 # The entries since the latest snapshot must also be this many times as large as that snapshot.
 EARLY_FACTOR: Final = 2
+# On a full disk, this part of the free space lies between two snapshots. The log keeps up to three.
+FREE_SPACE_SHARE: Final = 1 / 32
+LOOK_BYTES: Final = 8 * 1024  # The free space is measured after entries of this size.
 
 _log = logging.getLogger(__name__)
 
@@ -43,13 +48,18 @@ class OwnSnapshots:
         store: SnapshotStore,
         *,
         bytes_between: int,
+        margin_left: Callable[[], int | None],
         wall_ms: Callable[[], int],
     ) -> None:
+        """`margin_left` returns the free space if the log has to shrink, and else None."""
         self._raft = raft
         self._applier = applier
         self._state_machine = state_machine
         self._store = store
-        self._bytes_between = bytes_between
+        self._usual_bytes_between = self._bytes_between = bytes_between
+        self._usual_segment_bytes = raft.journal.segment_bytes
+        self._margin_left = margin_left
+        self._looked_bytes = 0  # The value of `Applier.size_bytes` at the last measurement.
         self._wall_ms = wall_ms
         self._writing: tuple[SnapshotWriter, Iterator[bytes]] | None = None
         self._is_early = False
@@ -87,6 +97,8 @@ class OwnSnapshots:
 
         `in_use` lists the snapshots that are being sent to other nodes.
         """
+        if not 0 <= self._applier.size_bytes - self._looked_bytes < LOOK_BYTES:
+            self._fit_into_margin()
         try:
             self._write_some(in_use)
         except DiskFull as error:
@@ -95,6 +107,17 @@ class OwnSnapshots:
             if not self._lacks_room:
                 _log.warning("a metadata snapshot is postponed: %s", error)
             self._lacks_room = True
+
+    def _fit_into_margin(self) -> None:
+        self._looked_bytes = self._applier.size_bytes
+        self._bytes_between = self._usual_bytes_between
+        segment_bytes = self._usual_segment_bytes
+        if (free_bytes := self._margin_left()) is not None:
+            # A snapshot after fewer bytes than its own size would cost more than it frees.
+            allowed_bytes = max(int(FREE_SPACE_SHARE * free_bytes), self._written_bytes, LOOK_BYTES)
+            self._bytes_between = min(self._bytes_between, allowed_bytes)
+            segment_bytes = min(segment_bytes, allowed_bytes // 2)
+        self._raft.journal.segment_bytes = segment_bytes
 
     def _write_some(self, in_use: Collection[SnapshotId]) -> None:
         if self._writing is None:
@@ -151,7 +174,7 @@ class OwnSnapshots:
         # never catch up.
         needed = [writer.snapshot.id, *in_use]
         previous = self._store.latest
-        if previous is not None and self._bytes_between > EARLY_BYTES_MIN:
+        if previous is not None and self._usual_bytes_between > EARLY_BYTES_MIN:
             # `cluster history` replays the log from a snapshot. It must not lose all at once.
             needed.append(previous.id)
         cut = 0 if self._is_early else min(needed).end_offset

@@ -19,6 +19,7 @@ import asyncio
 import logging
 import uuid
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from raftlog.base.background import repeat
@@ -79,6 +80,7 @@ from raftlog.node.quorum.voter_set import (
     member_of_settings,
     voters_of_settings,
 )
+from raftlog.node.storage.disk.free_space import margin_left
 from raftlog.node.storage.side_files import inventory
 from raftlog.node.storage.side_files.checkpoints import (
     PARTITION_METADATA,
@@ -190,6 +192,7 @@ class Quorum:
             ),
             on_returned=self._identity.returned,
             on_joining=self._identity.joins,
+            margin_left=partial(margin_left, environment.files, settings),
         )
 
         self._timer: asyncio.TimerHandle | None = None

@@ -67,12 +67,14 @@ class Voter:
         guards: Guards | None = None,
         on_returned: Callable[[], None] = lambda: None,
         on_joining: Callable[[], None] = lambda: None,
+        margin_left: Callable[[], int | None] = lambda: None,
     ) -> None:
         """Create the parts of the voter. No file is read before `open`.
 
         `voters` come from the settings. They are in force until the log has a voter set.
         `on_returned` is called when this voter has replicated its lost log and may vote again.
         `on_joining` is called when it must treat its log as lost. See members.py and outdated.py.
+        `margin_left` is for `OwnSnapshots`.
         """
         node_id = own.node_id
         guards = guards or Guards()
@@ -122,6 +124,7 @@ class Voter:
             state_machine,
             self.snapshots,
             bytes_between=sizes.snapshot_bytes,
+            margin_left=margin_left,
             wall_ms=wall_ms,
         )
         # When this leader noticed that it is no longer a voter.

@@ -38,8 +38,11 @@ async def hold_reserves(node: Node, ready: asyncio.Future[None]) -> None:
         for directory in sizes:
             await asyncio.to_thread(SPARE_FILES.hold, f"{directory}/{STATE_FILE}")
         if node.broker is not None:
-            for partition in node.broker.replicas.partitions_of(GROUP_METADATA_TOPIC).values():
-                sizes[partition.log.directory] = OFFSETS_AHEAD_BYTES
+            replicas = node.broker.replicas
+            for partition in replicas.partitions_of(GROUP_METADATA_TOPIC).values():
+                # Preallocated space may always be used, so it must not come out of a margin.
+                if not replicas.space.is_full_for(partition):
+                    sizes[partition.log.directory] = OFFSETS_AHEAD_BYTES
         await asyncio.to_thread(_reserve_in_logs, sizes)
         if was_ready:
             await asyncio.sleep(RESERVE_INTERVAL_S)

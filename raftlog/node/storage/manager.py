@@ -53,6 +53,7 @@ class LogManager:
 
     def __init__(self, environment: Environment, settings: Settings) -> None:
         # Called with a directory that has just gone offline.
+        self.has_room_for_log: Callable[[LogDirectory], bool] = lambda _directory: True
         self.on_failure: Callable[[LogDirectory], object] = lambda _directory: None
         # The directories for logs that are not created yet.
         self.preferred: dict[TopicPartition, LogDirectory] = {}
@@ -258,6 +259,8 @@ class LogManager:
                 or assigned
                 or min(usable, key=lambda each: (each.is_cordoned, each.is_full, len(each.logs)))
             )
+            if name not in directory.logs and not self.has_room_for_log(directory):
+                raise DiskFull(f"{directory.path} has no room for the log of {name}")
             try:
                 return directory.create(name, topic_id, config)
             except StorageError as error:

@@ -391,7 +391,7 @@ def test_the_backlog_is_measured_also_during_a_round(
 
             monkeypatch.setattr(world.cleaner, "spend", spend)
             world.cleaner.start()
-            await until(lambda: world.cleaner.current is first)
+            await until(lambda: first in world.cleaner.compacting)
             log_bytes = world.cleaner.backlog_bytes
             assert log_bytes == sum(segment.size_bytes for segment, _ in first.segments.rolled())
 

@@ -59,6 +59,7 @@ from raftlog.node.core.coordinators.shard import (
     TurnContext,
 )
 from raftlog.node.core.coordinators.steps import ITEMS_PER_STEP, Steps, with_pauses
+from raftlog.node.core.margin import Need
 from raftlog.node.core.metadata.image import MetadataDelta
 
 # Replies in one iteration of the event loop. Encoding and sending one takes up to 0.2 ms.
@@ -307,7 +308,22 @@ class CoordinatorPartition[AnyShard: Shard[Any]]:
         else:
             turn.pairs = yield from self._tenant.encode_in_steps(records)
         content = yield from content_of(turn.pairs)
+        if self._replicas.space.is_freeing:
+            size_bytes = sum(len(key) + len(value or b"") for key, value in turn.pairs)
+            self._replicas.space.require_room_for_state(
+                self.partition, self._need(turn), size_bytes
+            )
         self._log.append(turn.pairs, turn, turn.transaction, content)
+
+    def _need(self, turn: _Turn) -> Need:
+        """Return why the records of a turn need room on a full disk."""
+        if any(value is None for _, value in turn.pairs):
+            return Need.END
+        if turn.transaction is not None:
+            return Need.NEW  # Its marker stays for `delete.retention.ms`.
+        need = self._tenant.need_of(self.shard, turn.key, turn.outcome.records)
+        # Sessions must expire, because only an empty group can be deleted.
+        return Need.END if need is Need.CHANGE and turn.ticket is None else need
 
     def _continue_turn(self, turn: _Turn, steps: Generator[None]) -> None:
         """Take the next steps of a turn, and end the turn if they fail."""

@@ -55,6 +55,8 @@ class ShareCoordinators:
         self._replicas = replicas
         self._metadata = metadata
         self._background = BackgroundTasks()
+        self._pruned_early: set[TopicPartition] = set()  # Those for which that is under way.
+        self._is_closed = False
         self.runtime = CoordinatorRuntime(
             SHARE_STATES,
             _snapshot_decision,
@@ -67,9 +69,11 @@ class ShareCoordinators:
 
     def start(self) -> None:
         self.runtime.start()
+        self._replicas.space.early_compaction.prune_share_states = self._prune_early
         self._background.spawn(lasting(self._prune, "deleting old states of share groups"))
 
     async def close(self) -> None:
+        self._is_closed = True
         self._background.cancel()
         await self.runtime.close()
 
@@ -144,17 +148,31 @@ class ShareCoordinators:
                 self._settings.share_coordinator_state_topic_prune_interval_ms
             )
             for number in self.runtime.loaded():
-                try:
-                    await self._prune_partition(TopicPartition(SHARE_STATES.topic, number))
-                except ApiError as error:
-                    logger.info(
-                        "old records of %s-%d are not deleted yet: %s",
-                        SHARE_STATES.topic,
-                        number,
-                        error,
-                    )
+                await self._try_to_prune(
+                    TopicPartition(SHARE_STATES.topic, number),
+                    self._settings.share_coordinator_cold_partition_snapshot_interval_ms,
+                )
 
-    async def _prune_partition(self, partition: TopicPartition) -> None:
+    def _prune_early(self, partition: TopicPartition) -> None:
+        """Begin to delete all but new snapshots, because the disk is full."""
+
+        async def prune() -> None:
+            try:
+                await self._try_to_prune(partition, snapshot_age_ms=0)
+            finally:
+                self._pruned_early.remove(partition)
+
+        if partition not in self._pruned_early and not self._is_closed:
+            self._pruned_early.add(partition)
+            self._background.spawn(prune())
+
+    async def _try_to_prune(self, partition: TopicPartition, snapshot_age_ms: int) -> None:
+        try:
+            await self._prune_partition(partition, snapshot_age_ms)
+        except ApiError as error:
+            logger.info("old records of %s are not deleted yet: %s", partition, error)
+
+    async def _prune_partition(self, partition: TopicPartition, snapshot_age_ms: int) -> None:
         """Write old snapshots again, and delete all records below the oldest one. Raises ApiError.
 
         The shard is looked up again before the deletion. A new leader epoch during a wait empties
@@ -163,10 +181,7 @@ class ShareCoordinators:
         shard = self.runtime.loaded().get(partition.partition)
         if shard is None:
             return
-        oldest_ms = (
-            self._clock.wall_ms()
-            - self._settings.share_coordinator_cold_partition_snapshot_interval_ms
-        )
+        oldest_ms = self._clock.wall_ms() - snapshot_age_ms
         for cold in shard.cold_partitions(oldest_ms):
             await self.runtime.decide(str(cold), partial(_write_snapshot, cold))
         if self.runtime.loaded().get(partition.partition) is shard and shard.first_needed_offset:

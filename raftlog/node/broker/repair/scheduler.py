@@ -152,7 +152,7 @@ class RepairScheduler:
     async def _attempt(self, partition: Partition, pending: PendingRepair) -> None:
         log = partition.log
         # The cleaner also replaces segments. It ends its round when it sees the damage.
-        while self._cleaner.current is log:  # noqa: ASYNC110
+        while log in self._cleaner.compacting:  # noqa: ASYNC110
             await asyncio.sleep(CLEANER_POLL_S)
         directory = self._logs.directory_of(partition.name)
         state = self._hosted.image.partition(partition.name)

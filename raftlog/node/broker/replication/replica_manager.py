@@ -99,6 +99,7 @@ from raftlog.node.broker.replication.validation_scheduler import ValidationSched
 from raftlog.node.core.log.intake import UnvalidatedBatch
 from raftlog.node.core.log.producers import EndMarker, ProducerState
 from raftlog.node.core.log.transactions import Verification
+from raftlog.node.core.margin import Need
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage
 from raftlog.node.network.peer_login import PeerLogin
 from raftlog.node.storage.compaction.cleaner import LogCleaner
@@ -110,6 +111,7 @@ if TYPE_CHECKING:
     from raftlog.node.storage.manager import LogManager
 
 # A coordinator must know whether its records were committed. Its clients stop waiting sooner.
+MARKER_BYTES: Final = 78  # The batch that ends a transaction.
 INTERNAL_APPEND_TIMEOUT_MS: Final = 86_400_000
 
 
@@ -257,6 +259,7 @@ class ReplicaManager:
             logs,
             self._hosted,
             self._background,
+            self.cleaner,
             settings=lambda: self._settings,
             run_retention=self.periodic.free_space,
         )
@@ -474,7 +477,9 @@ class ReplicaManager:
             raise NotLeaderOrFollower("this broker is stopping")
         hosted = self._hosted.find(partition)
         now_ms = self._clock.monotonic_ms()
-        if not internal:
+        if internal:  # Its writer has asked for room, and knows why it needs it.
+            self.space.count(hosted, len(records), now_ms)
+        else:
             self.space.require_room(hosted, len(records), now_ms)
         if hosted.has_refused_writes:
             self.space.require_retry_due(hosted, now_ms)
@@ -588,6 +593,12 @@ class ReplicaManager:
                 hosted.log.producers.check_marker(
                     producer_id, producer_epoch, marker, transaction_version=transaction_version
                 )
+                if self.space.is_freeing:
+                    # If its records were refused, a producer could add markers for ever.
+                    producer = hosted.log.producers.get(producer_id)
+                    is_open = producer is not None and producer.transaction_start is not None
+                    need = Need.END if is_open else Need.NEW
+                    self.space.require_room_for_state(partition, need, MARKER_BYTES)
             except ApiError as error:
                 return _failed(error)
         batch = encode_end_marker(

@@ -140,6 +140,11 @@ class Judge:
 
     # --- Answers for single brokers ---
 
+    def is_full(self, node_id: NodeId) -> bool:
+        """True if the last report of a broker has a full disk."""
+        report = self._reports.get(node_id)
+        return report is not None and any(disk.is_full for disk in report.disks)
+
     def wants_reports(self, broker: Broker) -> bool:
         """True if a broker should probe and report, even if it sees nothing wrong."""
         is_in_doubt = self._is_faulty(broker) or self._stood_still_ms(broker.node_id) >= LATE_MS

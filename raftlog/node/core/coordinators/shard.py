@@ -36,6 +36,7 @@ from raftlog.base.config.node import Settings
 from raftlog.base.ids import NO_LEADER_EPOCH, LeaderEpoch, Offset, ProducerId, TopicName
 from raftlog.base.protocol.acls import ResourceType
 from raftlog.base.state_topics import needed_configs
+from raftlog.node.core.margin import Need
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage
 
 type KeyValue = tuple[bytes, bytes | None]
@@ -213,6 +214,9 @@ class Tenant[AnyShard: Shard[Any]](Struct, frozen=True, kw_only=True):
     `newest_only` is False if records add to earlier ones of the same key, so that all of them are
     needed.
 
+    `need_of` says why the records that a request writes for a key need room on a full disk. The
+    runtime itself recognizes tombstones and the writes of a client's transaction.
+
     `needs_records_below` returns True if a shard has state that a load from that offset would not
     find. This matters after an unclean election, when a log may lack the records that replaced
     deleted ones.
@@ -227,5 +231,6 @@ class Tenant[AnyShard: Shard[Any]](Struct, frozen=True, kw_only=True):
     decode: Callable[[bytes, bytes | None], tuple[Any, Any] | None]
     encode_in_steps: Callable[[Sequence[Any]], Generator[int, None, list[KeyValue]]] | None = None
     decode_in_steps: Callable[[bytes, bytes], Generator[int, None, Any]] | None = None
+    need_of: Callable[[AnyShard, str, Sequence[Any]], Need] = lambda *_: Need.CHANGE
     newest_only: bool = True
     needs_records_below: Callable[[AnyShard, Offset], bool] = lambda shard, offset: False

@@ -158,7 +158,7 @@ class Journal:
         # All changes of the voters before this offset are known to be committed.
         self._voters_end_offset: Offset = 0
         self._wall_ms = wall_ms
-        self._segment_bytes = segment_bytes
+        self.segment_bytes = segment_bytes
 
         self._segments: list[Segment] = []
         # These lists are parallel. The first entry may be virtual, with an empty command.
@@ -388,7 +388,7 @@ class Journal:
 
     def _write_pending(self) -> None:
         segment = self._segments[-1] if self._segments else None
-        if segment is None or segment.size_bytes >= self._segment_bytes:
+        if segment is None or segment.size_bytes >= self.segment_bytes:
             segment = self._roll(self._base_offsets[len(self._positions)])
         position = segment.size_bytes
         for command in self._pending:

@@ -17,7 +17,7 @@ from raftlog.base.config.node import METRICS_LISTENER, Settings
 from raftlog.base.config.security import SecuritySettings
 from raftlog.base.environment import Files, Space
 from raftlog.base.errors import ConfigError, StorageError
-from raftlog.node.broker.replication.disks.full_disk import margin_bytes_of
+from raftlog.node.core.margin import margin_bytes_of
 from raftlog.node.network.security.certificates import tls_sources
 from raftlog.node.server.own_certificate import expiry_s_of
 

@@ -1,7 +1,10 @@
 """The log cleaner: compacts the logs whose `cleanup.policy` has `compact`.
 
-It compacts one log at a time, the dirtiest first. Each replica compacts its own log, so replicas
-have equal records, but not equal bytes. `cleaner-offset-checkpoint` says how far each log is clean.
+It compacts one log at a time, the dirtiest first. On a full disk, `clean_early` runs beside that,
+so that the offsets of groups do not wait for the round of a large topic.
+
+Each replica compacts its own log, so replicas have equal records, but not equal bytes.
+`cleaner-offset-checkpoint` says how far each log is clean.
 
 The high watermark is checkpointed before a round, and the cleaned offset after it. So a crash never
 hides the last record of a key, and an interrupted round is repeated.
@@ -41,6 +44,7 @@ LOGS_PER_SLICE: Final = 32  # Checked between two turns of the event loop.
 BACKOFF_MS_MIN: Final = 10  # Also where log.cleaner.backoff.ms is 0: the cleaner must not spin.
 BACKLOG_INTERVAL_MS: Final = 10_000  # How often the backlog is measured during a round.
 NO_ROOM_PAUSE_MS: Final = 3_600_000  # Each failed attempt writes most of the free space.
+EARLY_NO_ROOM_PAUSE_MS: Final = 15_000  # For `clean_early`, whose logs keep growing.
 # The file of keys may take one of this many parts of the room that producers have. Other replicas
 # on the same disk write theirs at the same time.
 KEY_FILES_PER_FREE_SPACE: Final = 4
@@ -54,6 +58,7 @@ class _Candidate(NamedTuple):
     name: TopicPartition
     log: Log
     plan: LogToClean
+    changes: int  # The value of `segments.changes` when the plan was made.
 
 
 class LogCleaner:
@@ -85,7 +90,7 @@ class LogCleaner:
         self._postponed: set[Log] = set()
         # The log start offset at the last round of each log, and its next delete horizon.
         self._last_rounds: dict[Log, tuple[Offset, int]] = {}
-        self.current: Log | None = None  # The log that is being compacted.
+        self.compacting: set[Log] = set()  # The logs whose round is running.
         self._uncleanable: set[Log] = set()
         self._key_file_failed_ms: dict[TopicPartition, int] = {}  # When that last happened.
         # For each log whose copy had no room: when that was, and how much was free.
@@ -153,19 +158,56 @@ class LogCleaner:
         found = await self._find_dirtiest()
         if found is None:
             return False
-        name, log, plan = found
-        self.current = log
         measuring = asyncio.get_running_loop().create_task(
             lasting(self._measure_backlog, "the measurement of the cleaner's backlog")
         )
         try:
-            await self._clean(name, log, plan)
+            return await self._try_round(found, logging.INFO)
+        finally:
+            measuring.cancel()
+
+    async def clean_early(self, name: TopicPartition, log: Log) -> None:
+        """Compact a log on a full disk now, if it has dirty segments or expired tombstones."""
+        if not self._settings.log_cleaner_enable or not self._is_cleanable(name, log):
+            return
+        if log in self._uncleanable or self._waits_for_room(log, EARLY_NO_ROOM_PAUSE_MS):
+            return
+        try:
+            plan = await self._assess(name, log, rolls=False, purges=True)
+        except (StorageError, KafkaStorageError) as error:
+            self._logs.log_failed(log, error)
+            return
+        if plan is not None:
+            # This may happen every second, and the node's own log may be on the same disk.
+            await self._try_round(_Candidate(name, log, plan, log.segments.changes), logging.DEBUG)
+
+    def cleaned_offset(self, log: Log) -> Offset:
+        """Return the offset below which a log is compacted."""
+        return self._logs.cleaned_offsets.get(log.topic_partition, log.local_start_offset)
+
+    def _is_cleanable(self, name: TopicPartition, log: Log) -> bool:
+        return (
+            log.config.compacts
+            and not log.is_copied
+            and not log.damage
+            and self._logs.get(name) is log
+        )
+
+    async def _try_round(self, candidate: _Candidate, level: int) -> bool:
+        """Run a round, and log its result at this level. Return False if the cleaner must pause."""
+        name, log, plan, changes = candidate
+        if log in self.compacting or changes != log.segments.changes:
+            return False  # The plan may be out of date.
+        self.compacting.add(log)
+        try:
+            await self._clean(name, log, plan, level)
         except RecordsDamaged:
             return False  # The repair comes first.
         except NoRoom, DiskFull:
             now_ms = self._environment.clock.monotonic_ms()
+            if level > logging.DEBUG or log not in self._without_room:
+                logger.warning("%s is not compacted until its disk has more room", log.directory)
             self._without_room[log] = (now_ms, self._free_bytes(log))
-            logger.warning("%s is not compacted until its disk has more room", log.directory)
             return False
         except Abandoned:
             logger.debug("%s: the log was truncated while it was compacted", log.directory)
@@ -177,8 +219,7 @@ class LogCleaner:
             self._give_up(log, f"{type(error).__name__}: {error}")
             logger.debug("compaction failed", exc_info=error)
         finally:
-            self.current = None
-            measuring.cancel()
+            self.compacting.remove(log)
         return True
 
     def _give_up(self, log: Log, problem: str) -> None:
@@ -213,12 +254,7 @@ class LogCleaner:
         for count, (name, log) in enumerate(list(self._logs.logs.items())):
             if count % LOGS_PER_SLICE == 0:
                 await asyncio.sleep(0)
-            if (
-                not log.config.compacts
-                or log.is_copied
-                or log.damage
-                or self._logs.get(name) is not log
-            ):
+            if not self._is_cleanable(name, log):
                 continue
             try:
                 plan = await self._assess(name, log, rolls=rolls)
@@ -226,7 +262,7 @@ class LogCleaner:
                 self._logs.log_failed(log, error)
                 continue
             if plan is not None:
-                due.append(_Candidate(name, log, plan))
+                due.append(_Candidate(name, log, plan, log.segments.changes))
 
         size_bytes = sum(each.plan.dirty_bytes for each in due)
         self._backlog.note(size_bytes, now_ms=self._environment.clock.expiry_ms())
@@ -236,8 +272,13 @@ class LogCleaner:
         self._dirtiest_names = tuple(str(each.name) for each in dirtiest)
         return due
 
-    async def _assess(self, name: TopicPartition, log: Log, *, rolls: bool) -> LogToClean | None:
-        """Return what a round would do for this log, or None if that is too little."""
+    async def _assess(
+        self, name: TopicPartition, log: Log, *, rolls: bool, purges: bool = False
+    ) -> LogToClean | None:
+        """Return what a round would do for this log, or None if that is too little.
+
+        With `purges`, expired tombstones are reason enough for a round.
+        """
         stable_offset = self._stable_offset(name)
         if stable_offset is None:
             return None
@@ -248,7 +289,7 @@ class LogCleaner:
             self._roll_if_overdue(log)
         plan = await assess(
             log,
-            cleaned_offset=self._logs.cleaned_offsets.get(name, log.local_start_offset),
+            cleaned_offset=self.cleaned_offset(log),
             stable_offset=stable_offset,
             now_ms=self._environment.clock.trusted_wall_ms(log.config.min_compaction_lag_ms),
             may_purge=self._is_everywhere(name) and not log.keeps_tombstones,
@@ -258,11 +299,11 @@ class LogCleaner:
         is_full = directory is not None and directory.is_full
         is_due = plan.dirty_bytes > 0 and (
             is_full
-            or log is self.current
+            or log in self.compacting
             or plan.is_overdue
             or plan.ratio > log.config.min_cleanable_dirty_ratio
         )
-        is_due = is_due or (has_lag_limit(log) and self._has_deleted_records(log, plan))
+        is_due = is_due or ((purges or has_lag_limit(log)) and self._has_deleted_records(log, plan))
         return plan if is_due or (plan.may_purge and log in self._postponed) else None
 
     def _roll_if_overdue(self, log: Log) -> None:
@@ -288,12 +329,12 @@ class LogCleaner:
     def _is_stuck(self, log: Log) -> bool:
         return log in self._uncleanable or self._waits_for_room(log)
 
-    def _waits_for_room(self, log: Log) -> bool:
+    def _waits_for_room(self, log: Log, pause_ms: int = NO_ROOM_PAUSE_MS) -> bool:
         """True after `NoRoom`, until the pause is over or the free space has doubled."""
         if log not in self._without_room:
             return False
         since_ms, free_bytes = self._without_room[log]
-        is_recent = self._environment.clock.monotonic_ms() < since_ms + NO_ROOM_PAUSE_MS
+        is_recent = self._environment.clock.monotonic_ms() < since_ms + pause_ms
         return is_recent and self._free_bytes(log) <= 2 * free_bytes
 
     def _free_bytes(self, log: Log) -> int:
@@ -319,7 +360,7 @@ class LogCleaner:
                 return room_bytes // KEY_FILES_PER_FREE_SPACE
         return INT64_MAX
 
-    async def _clean(self, name: TopicPartition, log: Log, plan: LogToClean) -> None:
+    async def _clean(self, name: TopicPartition, log: Log, plan: LogToClean, level: int) -> None:
         started_ms = self._environment.clock.monotonic_ms()
         compaction = CompactionRound(
             log,
@@ -331,10 +372,10 @@ class LogCleaner:
             free_bytes=lambda: self._free_bytes(log),
             key_file_bytes_max=self._key_file_bytes_max(name, log),
         )
-        self._without_room.pop(log, None)
         await self._checkpoint_committed(name)
         start_offset = log.local_start_offset
         clean_offset = await compaction.run()
+        self._without_room.pop(log, None)
         if compaction.has_key_file_failed:
             self._key_file_failed_ms[name] = started_ms
             logger.warning(
@@ -348,7 +389,8 @@ class LogCleaner:
         else:
             self._postponed.discard(log)
         await self._logs.checkpoint_cleaned(name, clean_offset)
-        logger.info(
+        logger.log(
+            level,
             "%s: compacted offsets %d to %d, %d bytes became %d, in %d ms",
             log.directory,
             plan.first_dirty_offset,

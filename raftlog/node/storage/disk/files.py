@@ -544,6 +544,12 @@ class OsFiles:
             await asyncio.wait([writing])
             raise
 
+    def reserved_bytes(self, path: str) -> int:
+        try:
+            return max(file_systems.preallocated_bytes(path), 0)
+        except OSError as error:
+            raise _failure("look at", path, error) from error
+
     def space(self, path: str) -> Space:
         try:
             return Space(*file_systems.space_of(path), file_systems.free_inodes_of(path))

@@ -8,4 +8,5 @@ directory_moves.py         moves replicas between the log directories of this br
 directory_assignments.py   tells the controller which directory holds each replica
 fence_requests.py          tells a controller that does not judge disks about a long hang
 full_disk.py               refuses producers before a disk is full
+early_compaction.py        keeps the logs of state small while their disk is full
 """

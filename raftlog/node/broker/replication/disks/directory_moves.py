@@ -233,7 +233,7 @@ class DirectoryMoves(OccasionalWork):
         log.begin_copy()
         try:
             # Wait for a compaction of this log that is already running.
-            while self._cleaner.current is log:
+            while log in self._cleaner.compacting:
                 await self._clock.sleep_ms(PAUSE_MS)
             self._require_active(move, partition, log)
             async with self._opening:

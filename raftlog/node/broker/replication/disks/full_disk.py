@@ -2,13 +2,15 @@
 
 A log directory counts as full when less than its margin is free. The margin is left to all that
 must continue: the metadata log, checkpoints, the offsets of groups, and the ends of transactions.
-If another program takes it, `node/storage/disk/spare_space.py` helps. A directory also counts as
-full while its disk refuses writes: see `node/storage/disk/room.py`. While a directory is full:
+`node/core/margin.py` says how much of it each of them may use. If another program takes it,
+`node/storage/disk/spare_space.py` helps. A directory also counts as full while its disk refuses
+writes: see `node/storage/disk/room.py`. While a directory is full:
 
 - Its leaders answer producers with a retriable error. The broker reports the directory, and the
   controller moves its partitions to brokers with room: see node/core/controller/judge.py.
 - Its followers take the records that were under way, and then pause. They still delete records.
 - Retention runs often, and the files of deleted segments are removed without a delay.
+- The logs that may use the margin are compacted early: see early_compaction.py.
 
 Appends and reports cause the measurements, so an idle broker makes none.
 """
@@ -22,18 +24,37 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from msgspec import Struct
+
 from raftlog.base.background import BackgroundTasks, lasting
 from raftlog.base.config.node import Settings
-from raftlog.base.errors import KafkaStorageError, StorageError
-from raftlog.base.ids import BROKERS_TOPICS, JOB_TOPIC_PREFIX, TopicPartition
+from raftlog.base.environment import Records, in_memory
+from raftlog.base.errors import (
+    CoordinatorNotAvailable,
+    CorruptMessage,
+    KafkaStorageError,
+    StorageError,
+)
+from raftlog.base.ids import (
+    REMOTE_METADATA_TOPIC,
+    Offset,
+    TopicPartition,
+)
+from raftlog.base.protocol.batches import iterate_headers
 from raftlog.base.text.display import size_text
+from raftlog.node.broker.replication.disks.early_compaction import (
+    ACTIVE_SHARE,
+    EarlyCompaction,
+    may_use_margin,
+)
 from raftlog.node.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.node.broker.replication.partitions.partition import Partition
+from raftlog.node.core.margin import Need, has_room, margin_bytes_of
+from raftlog.node.storage.compaction.cleaner import LogCleaner
 from raftlog.node.storage.directories.directory import LogDirectory
 from raftlog.node.storage.disk.room import RETRY_PAUSE_MS
 from raftlog.node.storage.manager import LogManager
 
-MARGINS_PER_DISK: Final = 10  # A small disk has a smaller margin.
 RESUME_FACTOR: Final = 1.25  # Writes continue when this many margins are free.
 LOOK_INTERVAL_MS: Final = 1000
 LOOKS_PER_MARGIN: Final = 16  # Replicas on the same disk write the same bytes again.
@@ -43,13 +64,20 @@ RETENTION_INTERVAL_MS: Final = 2000
 # Only whole segments can be deleted. So a segment ends early if it is large for the space left.
 SEGMENTS_PER_FREE_SPACE: Final = 16
 SEGMENT_BYTES_MIN: Final = 1024 * 1024
+NEW_LOG_BYTES: Final = 16 * 1024  # The folder and the first files of a partition.
 
 logger = logging.getLogger(__name__)
 
 
-def margin_bytes_of(settings: Settings, total_bytes: int) -> int:
-    """Return the free space below which a disk of this size counts as full."""
-    return min(settings.log_dir_min_free_bytes, total_bytes // MARGINS_PER_DISK)
+class _Space(Struct):
+    """The last measurement of a directory. Admitted writes are subtracted from `free_bytes`."""
+
+    free_bytes: int
+    margin_bytes: int
+
+    def has_room(self, need: Need, size_bytes: int = 0) -> bool:
+        free_bytes = self.free_bytes - size_bytes
+        return has_room(need, free_bytes=free_bytes, margin_bytes=self.margin_bytes)
 
 
 class FullDisks:
@@ -60,6 +88,7 @@ class FullDisks:
         logs: LogManager,
         hosted: HostedPartitions,
         background: BackgroundTasks,
+        cleaner: LogCleaner,
         *,
         settings: Callable[[], Settings],
         run_retention: Callable[[], Awaitable[None]],
@@ -73,12 +102,19 @@ class FullDisks:
         # The next measurement is due at this time, or after appends of this size.
         self._look_ms = 0
         self._look_bytes = 0
-        self._free_bytes: dict[LogDirectory, int] = {}
+        self._spaces: dict[LogDirectory, _Space] = {}  # Without those whose margin is off.
         # What followers may still append to each full directory.
         self._allowed_bytes: Counter[LogDirectory] = Counter()
-        self._is_freeing = False
+        self.is_freeing = False  # True while a directory is full.
+        self.early_compaction = EarlyCompaction(self._clock, cleaner)
+        self._is_compaction_due = False
+        self._is_compacting = False
+        self._uncompacted_bytes = 0  # Written into a margin since the last early compaction.
+        # The base offset of a log's active segment, and the size that was preallocated for it.
+        self._preallocated: dict[TopicPartition, tuple[Offset, int]] = {}
         self._refused_ms: dict[TopicPartition, int] = {}  # When the disk last refused a write.
         self.free_inodes: dict[str, int] = {}  # By absolute path, where they are limited.
+        logs.has_room_for_log = self._has_room_for_log
         for directory in logs.directories:
             directory.room.may_wait = True
             directory.room.on_lack = self.look
@@ -101,10 +137,31 @@ class FullDisks:
 
     def require_room(self, partition: Partition, size_bytes: int, now_ms: int) -> None:
         """Raise KafkaStorageError if a leader has no room for a producer's records."""
-        if self._full_directory(partition, size_bytes, now_ms) is None or partition.leading is None:
+        self.count(partition, size_bytes, now_ms)
+        if not self.is_freeing or partition.leading is None:
+            return
+        directory = self._full_directory(partition)
+        if directory is None:
+            return
+        topic = partition.name.topic
+        if may_use_margin(topic) and self._admit(
+            directory, partition, _need_of(topic, directory), size_bytes
+        ):
             return
         partition.note_refused_write()
         raise self._refusal()
+
+    def require_room_for_state(self, name: TopicPartition, need: Need, size_bytes: int) -> None:
+        """Raise CoordinatorNotAvailable if a write of a coordinator has no room."""
+        partition = self._hosted.by_name.get(name)
+        if partition is None or (directory := self._full_directory(partition)) is None:
+            return
+        if not self._admit(directory, partition, need, size_bytes):
+            raise CoordinatorNotAvailable(
+                f"the disk of broker {self._hosted.node_id} is nearly full, so it stores no "
+                f"{'new ' if need is Need.NEW else ''}state of groups and transactions until "
+                "there is room; run `raftlog doctor`"
+            )
 
     def _refusal(self) -> KafkaStorageError:
         return KafkaStorageError(
@@ -112,31 +169,72 @@ class FullDisks:
             "so it takes no records until there is room; run `raftlog doctor`"
         )
 
-    def may_follow(self, partition: Partition, size_bytes: int) -> bool:
+    def may_follow(self, partition: Partition, records: Records) -> bool:
         """Return whether a follower has room for the leader's records."""
-        directory = self._full_directory(partition, size_bytes, self._clock.monotonic_ms())
-        if directory is None:
+        size_bytes = len(records)
+        self.count(partition, size_bytes, self._clock.monotonic_ms())
+        if not self.is_freeing or (directory := self._full_directory(partition)) is None:
             return True
-        is_allowed = self._allowed_bytes[directory] > 0
+        if may_use_margin(partition.name.topic) or _are_markers(records):
+            return self._admit(directory, partition, Need.COPY, size_bytes)
+        # Each start grants this allowance again, so it needs a lower limit, too.
+        is_allowed = self._allowed_bytes[directory] > 0 and not self._is_short(directory)
         self._allowed_bytes[directory] -= size_bytes
         return is_allowed
 
-    def _full_directory(
-        self, partition: Partition, size_bytes: int, now_ms: int
-    ) -> LogDirectory | None:
-        """Count an append. Return its directory if that is too full for it."""
+    def count(self, partition: Partition, size_bytes: int, now_ms: int) -> None:
+        """Count an append, and measure the free space if that is due."""
         self._look_bytes -= size_bytes
         if self._look_bytes < 0 or now_ms >= self._look_ms:
             self.look()
             self._roll_if_large(partition)
-        if not self._is_freeing:
-            return None
-        # Readers, jobs and uploads to the archive must be able to record their progress.
-        topic = partition.name.topic
-        if topic in BROKERS_TOPICS or topic.startswith(JOB_TOPIC_PREFIX):
-            return None
+
+    def is_full_for(self, partition: Partition) -> bool:
+        return self._full_directory(partition) is not None
+
+    def _is_short(self, directory: LogDirectory) -> bool:
+        """True if a directory has no room for anything new."""
+        space = self._spaces.get(directory)
+        return space is not None and not space.has_room(Need.NEW)
+
+    def _has_room_for_log(self, directory: LogDirectory) -> bool:
+        self._look_bytes -= NEW_LOG_BYTES
+        if self._look_bytes < 0 and self._spaces:  # The first measurement is at the start.
+            self.look()
+        return not self._is_short(directory)
+
+    def _full_directory(self, partition: Partition) -> LogDirectory | None:
         directory = self._logs.directory_of(partition.name)
         return directory if directory is not None and directory.is_full else None
+
+    def _admit(
+        self, directory: LogDirectory, partition: Partition, need: Need, size_bytes: int
+    ) -> bool:
+        """Return True if a write may use the margin of a full directory, and count it."""
+        space = self._spaces.get(directory)
+        if space is None:
+            return True
+        self._uncompacted_bytes += size_bytes
+        if self._uncompacted_bytes > ACTIVE_SHARE * space.margin_bytes:
+            self._compact_soon()
+        if not space.has_room(need, size_bytes):
+            return self._is_preallocated(partition, size_bytes)
+        space.free_bytes -= size_bytes
+        return True
+
+    def _is_preallocated(self, partition: Partition, size_bytes: int) -> bool:
+        """True if a write needs no free space. This is for disks that another program has filled.
+
+        Each segment is asked only once, because some file systems always report a little.
+        """
+        active = partition.log.segments.active
+        base_offset, end_bytes = self._preallocated.get(partition.name, (-1, 0))
+        if base_offset != active.base_offset:
+            end_bytes = active.size_bytes
+            with contextlib.suppress(StorageError):  # The next write reports a broken disk.
+                end_bytes += self._logs.environment.files.reserved_bytes(active.path())
+            self._preallocated[partition.name] = (active.base_offset, end_bytes)
+        return active.size_bytes + size_bytes <= end_bytes
 
     def look(self) -> tuple[str, ...]:
         """Measure the free space now. Return the paths of the full directories."""
@@ -146,8 +244,8 @@ class FullDisks:
             with contextlib.suppress(StorageError):  # The next write reports a broken disk.
                 self._measure(directory)
         full = self.full_paths
-        if full and not self._is_freeing:
-            self._is_freeing = True
+        if full and not self.is_freeing:
+            self.is_freeing = True
             self._background.spawn(lasting(self._free_space, "freeing a full disk"))
         return full
 
@@ -163,9 +261,9 @@ class FullDisks:
         resume_bytes = int(RESUME_FACTOR * margin_bytes)
         if margin_bytes:
             self._look_bytes = min(self._look_bytes, margin_bytes // LOOKS_PER_MARGIN)
-            self._free_bytes[directory] = free_bytes
+            self._spaces[directory] = _Space(free_bytes, margin_bytes)
         else:
-            self._free_bytes.pop(directory, None)
+            self._spaces.pop(directory, None)
 
         directory.has_room = free_bytes >= resume_bytes and not directory.room.is_lacking
         if directory.is_full and directory.has_room:
@@ -193,17 +291,61 @@ class FullDisks:
 
     def _roll_if_large(self, partition: Partition) -> None:
         directory = self._logs.directory_of(partition.name)
-        if directory is None or directory.is_full or directory not in self._free_bytes:
+        if directory is None or directory.is_full or directory not in self._spaces:
             return
-        limit_bytes = max(self._free_bytes[directory] // SEGMENTS_PER_FREE_SPACE, SEGMENT_BYTES_MIN)
+        free_bytes = self._spaces[directory].free_bytes
+        limit_bytes = max(free_bytes // SEGMENTS_PER_FREE_SPACE, SEGMENT_BYTES_MIN)
         if partition.log.segments.active.size_bytes > limit_bytes:
             with contextlib.suppress(KafkaStorageError):  # The old segment stays active.
                 partition.log.roll()
 
     async def _free_space(self) -> None:
         while self.look():
+            self._compact_soon()
             await self._clock.sleep_ms(RETENTION_INTERVAL_MS)
             await self._run_retention()
             await self._logs.free_deleted()
-        self._is_freeing = False
+        self.is_freeing = False
         self._refused_ms.clear()
+        self._preallocated.clear()
+
+    def _compact_soon(self) -> None:
+        """Have another pass made. It has a task of its own, because retention may take long."""
+        self._is_compaction_due = True
+        if not self._is_compacting:
+            self._is_compacting = True
+            self._background.spawn(lasting(self._compact_early, "compacting early"))
+
+    async def _compact_early(self) -> None:
+        while self._is_compaction_due:
+            self._is_compaction_due = False
+            self._uncompacted_bytes = 0
+            for directory in self._logs.online:
+                space = self._spaces.get(directory)
+                # Without any room, a new segment would only lose the preallocated space.
+                if directory.is_full and space is not None and space.free_bytes >= NEW_LOG_BYTES:
+                    await self.early_compaction.run(
+                        directory, free_bytes=space.free_bytes, is_short=self._is_short(directory)
+                    )
+            self.look()
+        self._is_compacting = False
+
+
+def _need_of(topic: str, directory: LogDirectory) -> Need:
+    """Return the need of a producer's write to a topic that may use the margin."""
+    if topic != REMOTE_METADATA_TOPIC:
+        return Need.CHANGE
+    # This topic is never compacted. But an upload of a tiered topic frees more than it takes.
+    can_free = any(
+        log.config.remote_storage_enable and len(log.segments.bases) > 1
+        for log in directory.logs.values()
+    )
+    return Need.END if can_free else Need.NEW
+
+
+def _are_markers(records: Records) -> bool:
+    """True if the batches only end transactions."""
+    try:
+        return all(header.is_control for _, header in iterate_headers(in_memory(records)))
+    except CorruptMessage:
+        return False

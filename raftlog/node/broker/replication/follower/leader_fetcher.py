@@ -690,8 +690,7 @@ class LeaderFetcher:
     def _take(
         self, peer: PeerConnection, followed: FollowedPartition, fetched: FetchedPartition
     ) -> None:
-        size_bytes = len(fetched.records)
-        if not size_bytes or self._hosted.may_follow(followed.partition, size_bytes):
+        if not len(fetched.records) or self._hosted.may_follow(followed.partition, fetched.records):
             self._responses.take(peer, followed, fetched)
         else:
             # The disk is full. The leader's log start still counts, because it may free space.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 
+from raftlog.base.environment import Records
 from raftlog.base.errors import (
     ApiError,
     InconsistentTopicId,
@@ -48,8 +49,8 @@ class HostedPartitions:
         self.is_isolated = False  # See node/core/replication/links.py.
         self.may_fetch = asyncio.Event()  # Cleared while a disk hangs: see fence_requests.py.
         self.may_fetch.set()
-        # Tells whether a follower has room for records of this size: see full_disk.py.
-        self.may_follow: Callable[[Partition, int], bool] = lambda _partition, _size_bytes: True
+        # Tells whether a follower has room for these records: see full_disk.py.
+        self.may_follow: Callable[[Partition, Records], bool] = lambda _partition, _records: True
         self.write_waits = WaitTimes()  # Covers all partitions that this broker leads.
         self._by_id: dict[TopicId, dict[int, Partition]] = {}
 
