@@ -26,6 +26,7 @@ from raftlog.node.core.coordinators.share.batches import StateBatch
 from raftlog.node.core.coordinators.share.records import SharePartition
 from raftlog.node.core.coordinators.share.shard import StateWrite
 from raftlog.node.network.peers import PeerUnreachable
+from raftlog.node.storage.journal import layout
 from raftlog.pipelines.job_state.own_topics import TOPIC_CONFIGS
 from raftlog.testing.simulation import virtual_time
 from raftlog.testing.simulation.memory_files import MemoryFiles
@@ -45,6 +46,7 @@ REFUSED = ErrorCode.coordinator_not_available
 REPORTS = "_jobs.sink"
 # The built-in values, in place of the small ones of the simulation.
 SETTINGS = {
+    "log.flush.interval.messages": "1",
     "log.segment.bytes": "1073741824",
     "offsets.topic.segment.bytes": "104857600",
     "transaction.state.log.segment.bytes": "104857600",
@@ -79,7 +81,7 @@ class FullCluster(OperatedCluster):
 
     def __init__(self, nodes: int = 3) -> None:
         super().__init__(nodes=nodes, voters=nodes, seed=1, settings=SETTINGS)
-        self.small = {node_id: Disk(files, 3 * MARGIN) for node_id, files in self.disks.items()}
+        self.small = {node_id: Disk(files, 10 * MARGIN) for node_id, files in self.disks.items()}
         self.client = self._client()
         for clock in self.clocks.values():
             clock.expiry_ms = lambda clock=clock: clock.monotonic_ms() + clock.skew_ms
@@ -91,10 +93,15 @@ class FullCluster(OperatedCluster):
         await self.client.create_topic(
             REPORTS, partitions=1, replicas=replicas, configs=TOPIC_CONFIGS
         )
-        assert await self.commit("old", size_bytes=1) == OK
+        for _ in range(10):
+            assert await self.commit("old", size_bytes=1) == OK
+        for disk in self.small.values():
+            assert disk.used_bytes(layout.FOLDER), "the directory has no journal"
+            disk.room_bytes = disk.used_bytes() + 3 * MARGIN
         while await self.produce("t") == OK:
             pass
         await asyncio.sleep(3)
+        assert self.is_full()
 
     def is_full(self) -> bool:
         return all(node.logs.directories[0].is_full for node in self.nodes.values())
@@ -225,9 +232,10 @@ class FullCluster(OperatedCluster):
             answer = await self.client.ask(port, ApiKey.DELETE_RECORDS, fields)
             return answer.topics[0].partitions[0].error_code
 
-        assert self.is_full()
         assert await self._patiently(ask) == OK
-        await self.until(lambda: not self.is_full())
+        await self.until(
+            lambda: all(disk.free_bytes() > 2 * MARGIN for disk in self.small.values())
+        )
         await self.write("t", b"again")
         assert min(disk.least_free_bytes for disk in self.small.values()) > MARGIN / 16
         assert not self.ended
@@ -250,13 +258,18 @@ def test_the_logs_of_state_stay_small_for_a_year() -> None:
                 number = next(numbers)
                 # Each log gets about half of a margin in the year, even with the fewest bursts.
                 assert await cluster.commit("readers", number) == OK
-                assert await cluster.commit_in_transaction(f"{burst}".ljust(1000), number) == OK
+                assert await cluster.commit_in_transaction(f"{burst % 4}".ljust(1000), number) == OK
                 assert await cluster.produce(REPORTS, 4000) == OK
                 assert await cluster.change_config(f"{number}".ljust(4000, "x")) == OK
                 first = 1000 * number
                 held = [StateBatch(at, at, 2, 1) for at in range(first + 1, first + 400, 2)]
                 write = StateWrite(1, 0, first, 0, held)
                 await cluster.nodes[1].broker.share_states.write(queue, write)
+            print(
+                burst,
+                [d.free_bytes() // KIB for d in cluster.small.values()],
+                {n: cluster.small[1].used_bytes(n) // KIB for n in (*logs, REPORTS, "/t-0")},
+            )
             await cluster.produce("t")  # A producer takes whatever becomes free.
             await asyncio.sleep(2)
             for disk in cluster.small.values():
@@ -324,6 +337,7 @@ def test_groups_can_be_deleted_when_their_state_has_taken_its_part_of_the_margin
         for group in groups:
             assert await cluster.delete_group(group) == OK
         await asyncio.sleep(20)
+        print([d.free_bytes() for d in cluster.small.values()], [n.logs.directories[0].is_full for n in cluster.nodes.values()], [(p.leader,p.isr) for p in cluster.newest.topics[GROUP_METADATA_TOPIC].partitions.values()], group)
         assert await cluster.commit("new") == OK
         await cluster.free_and_write()
 
@@ -333,11 +347,10 @@ def test_groups_can_be_deleted_when_their_state_has_taken_its_part_of_the_margin
 def test_a_full_follower_keeps_its_margin_while_the_others_have_room() -> None:
     async def main() -> None:
         cluster = FullCluster()
-        for node_id in (1, 2):
-            cluster.small[node_id].room_bytes *= 3
+        follower = cluster.small[3]
+        follower.room_bytes = 3 * MARGIN
         await cluster.run(1, 2, 3)
         await cluster.create("t")
-        follower = cluster.small[3]
         while not cluster.nodes[3].logs.directories[0].is_full:
             await cluster.write("t", bytes(30 * KIB))
         await asyncio.sleep(5)

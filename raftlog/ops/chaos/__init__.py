@@ -18,6 +18,7 @@ The cluster and its faults:
     faults.py           carries out the steps of a scenario
     proofs.py           waits for the evidence that each fault took hold
     moves.py            reassigns partitions
+    full_disks.py       groups, transactions and a queue on disks that records have filled
     corruption.py       damages committed records
     links.py            network faults by TCP proxies
     namespaces.py       network faults by network namespaces

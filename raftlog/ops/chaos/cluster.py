@@ -272,11 +272,19 @@ class ChaosCluster:
         self.disks[node_id].free_bytes = spare_bytes
         self.disks[node_id].is_full = True
 
+    def shrink_disk(self, node_id: int, *, size_bytes: int, free_bytes: int) -> None:
+        """Give a node a small disk, of which its own files and those of others leave this much."""
+        disk = self.disks[node_id]
+        disk.room_bytes = launcher.used_bytes(self.data(node_id).parent) + free_bytes
+        disk.size_bytes = size_bytes
+        self.take_space(node_id, spare_bytes=free_bytes)
+
     def relieve_disks(self) -> None:
-        """End what `delay_flushes` and `take_space` have begun."""
+        """End what `delay_flushes`, `take_space` and `shrink_disk` have begun."""
         for disk in self.disks.values():
             disk.flush_delay_s = 0.0
             disk.is_full = False
+            disk.size_bytes = 0
 
     def data(self, node_id: int) -> Path:
         return self.directory / f"node-{node_id}" / DATA_DIRECTORY

@@ -16,6 +16,7 @@ from raftlog.clients.connection.errors import ClientError
 from .cluster import ChaosCluster
 from .corruption import committed_segments, corrupt
 from .fleet import Fleet
+from .full_disks import DISK_BYTES, MARGIN_BYTES, FullDiskWork
 from .links import BROKER_PORT, CLIENTS, CLIENTS_NODE, CONTROLLER, KINDS, REPLICATION, Slowness
 from .moves import Moves
 from .namespaces import Namespaces
@@ -70,6 +71,7 @@ class Faults:
         elect: Callable[[], object],
         read_followers: Callable[[], Mapping[int, int]],
         moves: Moves,
+        work: FullDiskWork,
     ) -> None:
         self.cluster = cluster
         self.watch = watch
@@ -81,6 +83,8 @@ class Faults:
         self._proofs = Proofs(sleep)
         self._elect = elect
         self._moves = moves
+        self._work = work
+        self._refusal_count = 0  # Of all disks, when `fill_with_records` filled them.
         self._read_followers = read_followers
         self._chosen: list[int] = []
         # The nodes that were corrupted since the last scrub.
@@ -389,6 +393,56 @@ class Faults:
             self._require_count(node_id, "shortages", f"{text}, but no write or measurement")
             self.cluster.take_space(node_id, spare_bytes=spare_bytes)
             self._record_lasting_fault(disk_lane(node_id), "disk full", text, [node_id])
+
+    def do_fill_with_records(self) -> None:
+        """Give all nodes disks of 80 MiB, and fill them with a topic until producers are refused.
+        Deleted files give their room back. Only on Linux.
+        """
+        self._work.prepare()
+        self._refusal_count = self._count_refusals()
+        for node_id in self.cluster.nodes:
+            # The next records of the clients take the rest.
+            self.cluster.shrink_disk(node_id, size_bytes=DISK_BYTES, free_bytes=MARGIN_BYTES)
+            text = f"records have filled the disk of node {node_id}"
+            self._record_lasting_fault(disk_lane(node_id), "disk full", text, [node_id])
+        self._require_all_full("records should fill all disks")
+
+    def _require_all_full(self, text: str) -> None:
+        self._proofs.require(
+            lambda: self._work.full_nodes() >= set(self.cluster.nodes),
+            otherwise=f"{text}, but a node still takes records",
+        )
+
+    def _count_refusals(self) -> int:
+        return sum(disk.refusals for disk in self.cluster.disks.values())
+
+    def do_write_state(self) -> None:
+        """After `fill_with_records`, commit more offsets than the disk margin holds, also in
+        transactions, and finish jobs of a queue. The step fails if that does not work, or if a
+        disk runs out of space.
+        """
+        self._require_all_full("state should be written to full disks")
+        size_bytes = self._work.write_state()
+        if count := self._count_refusals() - self._refusal_count:
+            raise ClientError(f"the disks had no room for {count} writes")
+        self._log(f"groups have committed {size_bytes:,} bytes, and a queue has finished its jobs")
+
+    def do_follow_advice(self) -> None:
+        """After `fill_with_records`, run the commands that `raftlog doctor` prints for the full
+        disks. The step fails unless the same disks then take records again.
+        """
+        self._require_all_full("the advice should be for full disks")
+        for arguments in self._work.advice():
+            self._command(*arguments, *(["--yes"] if "delete-records" in arguments else []))
+        deadline_s = time.monotonic() + COMMAND_TIMEOUT_S
+        while full := self._work.full_nodes():
+            if time.monotonic() >= deadline_s:
+                raise ClientError(f"after the advice, {named(sorted(full))} still had no room")
+            self._sleep(0.2)
+        self._work.write_ballast()
+        for node_id in self.cluster.nodes:
+            self.timeline.finish(lane=disk_lane(node_id))
+        self._log("all disks take records again")
 
     def _require_count(self, node_id: int, counter: str, complaint: str) -> None:
         """Require that a counter of the node's launcher grows before the disk is repaired."""

@@ -46,7 +46,12 @@ class Control(ctypes.Structure):
         ("flush_delay_s", ctypes.c_double),  # Infinite while the disk hangs.
         ("is_full", ctypes.c_bool),
         ("free_bytes", ctypes.c_int64),  # The node's writes use it up.
+        # With a size, the disk is small. The node's files may take `room_bytes` of it, and deleted
+        # ones give their space back.
+        ("size_bytes", ctypes.c_int64),
+        ("room_bytes", ctypes.c_int64),
         # The node counts these.
+        ("refusals", ctypes.c_int64),
         ("held_flushes", ctypes.c_int64),
         ("held_record_flushes", ctypes.c_int64),  # Those of partitions, or of their journal.
         ("shortages", ctypes.c_int64),  # Refused calls, and reports of the little space.
@@ -60,11 +65,24 @@ def open_control(path: str | os.PathLike[str]) -> Control:
         return Control.from_buffer(mmap.mmap(file.fileno(), 0))
 
 
+def used_bytes(directory: str | os.PathLike[str]) -> int:
+    """Return the space that the files in the folders of a node's directory take."""
+    total_bytes = 0
+    for folder, _, names in os.walk(directory):
+        if folder == os.fspath(directory):
+            continue  # The node's log and the control file are not on the disk.
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                total_bytes += os.stat(os.path.join(folder, name)).st_blocks * STAT_BLOCK_BYTES
+    return total_bytes
+
+
 class FaultyDisk:
     """Applies the faults of a `Control` to the calls of this process."""
 
-    def __init__(self, control: Control) -> None:
+    def __init__(self, control: Control, directory: str = "") -> None:
         self._control = control
+        self._directory = directory
         self._run_pid = os.getppid()
 
     def install(self) -> None:
@@ -150,13 +168,22 @@ class FaultyDisk:
             self._take_space(BLOCK_BYTES)
 
     def _take_space(self, size_bytes: int) -> None:
-        """Raise OSError without room. Deleted files give none back: another program takes it."""
+        """Raise OSError without room."""
         control = self._control
         size_bytes += -size_bytes % BLOCK_BYTES
         if size_bytes > control.free_bytes:
+            self._count_files()
+        if size_bytes > control.free_bytes:
             control.shortages += 1
+            control.refusals += 1
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         control.free_bytes -= size_bytes
+
+    def _count_files(self) -> None:
+        """Give back the space of deleted files. Unless the disk is small, another program has it."""
+        control = self._control
+        if control.size_bytes:
+            control.free_bytes = max(control.room_bytes - used_bytes(self._directory), 0)
 
     def _with_little_space(self, statvfs: Callable[..., Any]) -> Callable[..., Any]:
         def measure(path: str) -> Any:
@@ -164,9 +191,11 @@ class FaultyDisk:
             if not self._control.is_full:
                 return found
             self._control.shortages += 1
+            self._count_files()
+            blocks = self._control.size_bytes // found.f_frsize or found.f_blocks
             free_blocks = min(found.f_bavail, self._control.free_bytes // found.f_frsize)
-            # The fourth and the fifth field are f_bfree and f_bavail.
-            return type(found)((*found[:3], free_blocks, free_blocks, *found[5:]))
+            # These three fields are f_blocks, f_bfree and f_bavail.
+            return type(found)((*found[:2], blocks, free_blocks, free_blocks, *found[5:]))
 
         return measure
 
@@ -205,5 +234,6 @@ def _wrap(module_name: str, name: str, before: Callable[..., None]) -> None:
 
 
 if __name__ == "__main__":
-    FaultyDisk(open_control(sys.argv.pop(1))).install()
+    control_path = sys.argv.pop(1)
+    FaultyDisk(open_control(control_path), os.path.dirname(control_path)).install()
     runpy.run_module("raftlog_cli", run_name="__main__", alter_sys=True)

@@ -38,6 +38,7 @@ from .event_watch import EventWatch
 from .expectations import LOSS, Observed, describe_unmet, is_awaited, unmet
 from .faults import Faults, named
 from .fleet import AIOKAFKA, LIBRDKAFKA, LIBRDKAFKA_PREFIX, Fleet
+from .full_disks import FullDiskWork
 from .history import ClientPauses, HistoryReader
 from .history_file import check_history
 from .moves import Moves
@@ -284,6 +285,7 @@ class ChaosRun:
                 sleep=self.sleep,
                 rng=random.Random(self.options.seed),
             ),
+            work=FullDiskWork(brokers, self.sleep),
         )
 
     def _racks(self) -> list[str]:

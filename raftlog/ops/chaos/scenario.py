@@ -26,12 +26,12 @@ ACTIONS: Final = {
     if name.startswith("do_")
 }
 REPAIRS: Final = frozenset(
-    {"start", "resume", "heal", "elect", "wait", "wait_moved", "repair_disks"}
+    {"start", "resume", "heal", "elect", "wait", "wait_moved", "repair_disks", "follow_advice"}
 )
 RELEASE_CHANGES: Final = frozenset({"upgrade", "downgrade"})
 # These need nodes that launcher.py has started.
 SLOWING: Final = ("slow_disk", "slow", "starve")
-DISK_FAULTS: Final = ("slow_disk", "hang_disk", "take_space")
+DISK_FAULTS: Final = ("slow_disk", "hang_disk", "take_space", "fill_with_records")
 # The actions that some systems can't do: whether this one can, and what they need.
 OF_SOME_SYSTEMS: Final = {
     "starve": (CAN_PAUSE, "starves nodes, which needs Linux or macOS"),

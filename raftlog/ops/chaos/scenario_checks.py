@@ -20,6 +20,8 @@ from .scenario import Scenario, Step
 NEEDS_EARLIER: Final = {
     "fail_disk": ("replace",),
     "shrink": ("grow",),
+    "write_state": ("fill_with_records",),
+    "follow_advice": ("fill_with_records",),
     "cancel_moves": ("reassign",),
 }
 ENDING_NODES: Final = ("kill", "stop", "cut_power", "fill_disk")

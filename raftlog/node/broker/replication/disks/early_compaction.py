@@ -19,7 +19,7 @@ from raftlog.node.storage.directories.directory import LogDirectory
 from raftlog.node.storage.log.log import Log
 
 ACTIVE_SHARE: Final = 1 / 8  # The part of the free space that the active segments may take.
-LOG_BYTES_MIN: Final = 8 * 1024  # The files of another segment cost more than a smaller log frees.
+LOG_BYTES_MIN: Final = 16 * 1024  # The side files of another segment take this much.
 SEGMENT_BYTES_MIN: Final = 64 * 1024  # For a log whose compaction is behind.
 # While new state is refused, each segment ends at this age. A few tombstones may free much.
 SHORT_SEGMENT_MS: Final = 15_000

@@ -137,19 +137,21 @@ class FullDisks:
 
     def require_room(self, partition: Partition, size_bytes: int, now_ms: int) -> None:
         """Raise KafkaStorageError if a leader has no room for a producer's records."""
-        self.count(partition, size_bytes, now_ms)
-        if not self.is_freeing or partition.leading is None:
+        if not self.count(partition, size_bytes, now_ms) and not self.is_freeing:
             return
-        directory = self._full_directory(partition)
-        if directory is None:
+        directory = self._logs.directory_of(partition.name)
+        if directory is None or partition.leading is None:
             return
         topic = partition.name.topic
-        if may_use_margin(topic) and self._admit(
-            directory, partition, _need_of(topic, directory), size_bytes
-        ):
-            return
-        partition.note_refused_write()
-        raise self._refusal()
+        if not directory.is_full:
+            is_admitted = self._leaves(directory, Need.COPY, size_bytes)  # It may exceed a margin.
+        else:
+            is_admitted = may_use_margin(topic) and self._admit(
+                directory, partition, _need_of(topic, directory), size_bytes
+            )
+        if not is_admitted:
+            partition.note_refused_write()
+            raise self._refusal()
 
     def require_room_for_state(self, name: TopicPartition, need: Need, size_bytes: int) -> None:
         """Raise CoordinatorNotAvailable if a write of a coordinator has no room."""
@@ -172,36 +174,41 @@ class FullDisks:
     def may_follow(self, partition: Partition, records: Records) -> bool:
         """Return whether a follower has room for the leader's records."""
         size_bytes = len(records)
-        self.count(partition, size_bytes, self._clock.monotonic_ms())
-        if not self.is_freeing or (directory := self._full_directory(partition)) is None:
+        has_looked = self.count(partition, size_bytes, self._clock.monotonic_ms())
+        if not has_looked and not self.is_freeing:
             return True
+        directory = self._logs.directory_of(partition.name)
+        if directory is None or not directory.is_full:
+            return directory is None or self._leaves(directory, Need.COPY, size_bytes)
         if may_use_margin(partition.name.topic) or _are_markers(records):
             return self._admit(directory, partition, Need.COPY, size_bytes)
         # Each start grants this allowance again, so it needs a lower limit, too.
-        is_allowed = self._allowed_bytes[directory] > 0 and not self._is_short(directory)
+        is_allowed = self._allowed_bytes[directory] > 0
         self._allowed_bytes[directory] -= size_bytes
-        return is_allowed
+        return is_allowed and self._leaves(directory, Need.NEW, size_bytes)
 
-    def count(self, partition: Partition, size_bytes: int, now_ms: int) -> None:
-        """Count an append, and measure the free space if that is due."""
+    def count(self, partition: Partition, size_bytes: int, now_ms: int) -> bool:
+        """Count an append. Return True if the free space was measured, as for each large one."""
         self._look_bytes -= size_bytes
-        if self._look_bytes < 0 or now_ms >= self._look_ms:
-            self.look()
-            self._roll_if_large(partition)
+        if self._look_bytes >= 0 and now_ms < self._look_ms:
+            return False
+        self.look()
+        self._roll_if_large(partition)
+        return True
 
     def is_full_for(self, partition: Partition) -> bool:
         return self._full_directory(partition) is not None
 
-    def _is_short(self, directory: LogDirectory) -> bool:
-        """True if a directory has no room for anything new."""
+    def _leaves(self, directory: LogDirectory, need: Need, size_bytes: int = 0) -> bool:
+        """True if a write of this size leaves as much free as its need requires."""
         space = self._spaces.get(directory)
-        return space is not None and not space.has_room(Need.NEW)
+        return space is None or space.has_room(need, size_bytes)
 
     def _has_room_for_log(self, directory: LogDirectory) -> bool:
         self._look_bytes -= NEW_LOG_BYTES
         if self._look_bytes < 0 and self._spaces:  # The first measurement is at the start.
             self.look()
-        return not self._is_short(directory)
+        return self._leaves(directory, Need.NEW)
 
     def _full_directory(self, partition: Partition) -> LogDirectory | None:
         directory = self._logs.directory_of(partition.name)
@@ -325,7 +332,9 @@ class FullDisks:
                 # Without any room, a new segment would only lose the preallocated space.
                 if directory.is_full and space is not None and space.free_bytes >= NEW_LOG_BYTES:
                     await self.early_compaction.run(
-                        directory, free_bytes=space.free_bytes, is_short=self._is_short(directory)
+                        directory,
+                        free_bytes=space.free_bytes,
+                        is_short=not space.has_room(Need.NEW),
                     )
             self.look()
         self._is_compacting = False
