@@ -47,6 +47,15 @@ def records(
     return b"".join(sized(start + varint(delta) + key + value + headers) for delta in deltas)
 
 
+def record_of_length(size: int, delta: int = 0) -> bytes:
+    """Return a record that states this length."""
+    for value_bytes in range(size - 12, size):
+        record = records([delta], value=sized(bytes(value_bytes)))
+        if len(record) == len(varint(size)) + size:
+            return record
+    raise ValueError(size)
+
+
 def batch_of(payload: bytes, codec: int = NONE, *, count: int = 3) -> bytes:
     covered = struct.pack(">hiqqqhii", codec, count - 1, TIME_MS, TIME_MS, -1, -1, -1, count)
     covered += payload

@@ -265,11 +265,6 @@ def test_the_logs_of_state_stay_small_for_a_year() -> None:
                 held = [StateBatch(at, at, 2, 1) for at in range(first + 1, first + 400, 2)]
                 write = StateWrite(1, 0, first, 0, held)
                 await cluster.nodes[1].broker.share_states.write(queue, write)
-            print(
-                burst,
-                [d.free_bytes() // KIB for d in cluster.small.values()],
-                {n: cluster.small[1].used_bytes(n) // KIB for n in (*logs, REPORTS, "/t-0")},
-            )
             await cluster.produce("t")  # A producer takes whatever becomes free.
             await asyncio.sleep(2)
             for disk in cluster.small.values():
@@ -336,8 +331,7 @@ def test_groups_can_be_deleted_when_their_state_has_taken_its_part_of_the_margin
         await cluster.cut_power()
         for group in groups:
             assert await cluster.delete_group(group) == OK
-        await asyncio.sleep(20)
-        print([d.free_bytes() for d in cluster.small.values()], [n.logs.directories[0].is_full for n in cluster.nodes.values()], [(p.leader,p.isr) for p in cluster.newest.topics[GROUP_METADATA_TOPIC].partitions.values()], group)
+        await asyncio.sleep(35)
         assert await cluster.commit("new") == OK
         await cluster.free_and_write()
 

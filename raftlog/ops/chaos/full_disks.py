@@ -15,10 +15,12 @@ from typing import Any, Final
 
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.batches import Compression, Record
+from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.records import PartitionClient
 from raftlog.clients.admin.queries.topics import create_if_missing
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.records.admin import RecordAdmin
 from raftlog.ops.doctor.diagnosis import diagnose_cluster
 from raftlog.ops.doctor.health import health_reports
 

@@ -180,7 +180,7 @@ class FaultyDisk:
         control.free_bytes -= size_bytes
 
     def _count_files(self) -> None:
-        """Give back the space of deleted files. Unless the disk is small, another program has it."""
+        """Give back the space of deleted files, unless another program has filled the disk."""
         control = self._control
         if control.size_bytes:
             control.free_bytes = max(control.room_bytes - used_bytes(self._directory), 0)

@@ -294,7 +294,7 @@ def test_a_content_may_look_like_the_canary(codec: Compression) -> None:
     assert decompress_bounded(compress(content, codec), codec, size_bytes_max=1 << 20) == content
 
 
-@STREAM_CODECS
+@pytest.mark.parametrize("codec", compression._INTO, ids=lambda codec: codec.name)
 @pytest.mark.parametrize("fills_buffer", [True, False])
 def test_healthy_batches_do_not_depend_on_how_cramjam_fails(
     codec: Compression, fills_buffer: bool, monkeypatch: pytest.MonkeyPatch

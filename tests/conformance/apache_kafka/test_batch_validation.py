@@ -5,25 +5,46 @@ from __future__ import annotations
 import gzip
 import random
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from raftlog import Admin
 from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.compression import Compression, compress
 from raftlog.testing import Cluster
 from tests import odd_batches
 from tests.kafka_node import running_kafka
-from tests.odd_batches import ACCEPTED, BADLY_COMPRESSED, GOOD, GZIP, MISLEADING, REFUSED, batch_of
+from tests.odd_batches import (
+    ACCEPTED,
+    BADLY_COMPRESSED,
+    GOOD,
+    GZIP,
+    MISLEADING,
+    REFUSED,
+    batch_of,
+    record_of_length,
+)
 from tests.seeds import SEED, sized
 from tests.waiting import eventually
 
+LIMIT = {"max.decompressed.message.bytes": "1000"}
+# By the codec, and by the length that the record states.
+AROUND_LIMIT = {
+    (codec, size): batch_of(compress(record_of_length(size), codec), codec, count=1)
+    for codec in Compression
+    for size in (1000, 1001, 100_000)
+}
 
-def answers(address: str, batches: dict[str, bytes]) -> dict[str, ErrorCode]:
+
+def answers(
+    address: str, batches: dict[Any, bytes], topic: str = "odd", configs: dict | None = None
+) -> dict[Any, ErrorCode]:
     with Admin(address, timeout_s=60) as admin:
-        admin.create_topic("odd", partitions=1)
-    eventually(lambda: odd_batches.produce(address, "odd", GOOD) == [ErrorCode.none])
+        admin.create_topic(topic, partitions=1, configs=configs or {})
+    eventually(lambda: odd_batches.produce(address, topic, GOOD) == [ErrorCode.none])
     return {
-        name: ErrorCode(*odd_batches.produce(address, "odd", batch))
+        name: ErrorCode(*odd_batches.produce(address, topic, batch))
         for name, batch in batches.items()
     }
 
@@ -49,8 +70,14 @@ def test_a_batch_gets_kafkas_answer(tmp_path: Path) -> None:
             misleading.update(pair)
     with running_kafka(tmp_path) as address:
         kafka = answers(address, batches)
+        limited = answers(address, AROUND_LIMIT, "limited", LIMIT)
     with Cluster(1) as cluster:
         ours = answers(cluster.bootstrap_servers, batches)
+        assert answers(cluster.bootstrap_servers, AROUND_LIMIT, "limited", LIMIT) == limited
+    assert limited == {
+        (codec, size): ErrorCode.invalid_record if codec and size > 1000 else ErrorCode.none
+        for codec, size in AROUND_LIMIT
+    }
 
     # Kafka checks lengths only without compression, and offsets only with it. raftlog checks both.
     misleading.update(name for pair in pairs if any(map(kafka.get, pair)) for name in pair)

@@ -113,11 +113,14 @@ DISABLED = {
     "cancel_moves": Disabled(moves.Moves, "cancel", "", "reassignment", "left to cancel", 0),
     "remove_voter": Disabled(faults.Faults, "_command", "nodes = 1", "voters", "still a voter", ""),
     "kill_clients": Disabled(Fleet, "replace_all", "", "kill-clients", "client still runs"),
+    "fill_with_records": Disabled(
+        ChaosCluster, "shrink_disk", "", "all-disks-full", "a node still takes records"
+    ),
 }
 # These are made of the faults above, or undo one.
 COMPOSED = {"rolling_restart", "upgrade", "downgrade", "renew", "grow", "shrink"}
 UNDOING = {*REPAIRS, "scrub", "add_voter"}
-HARMLESS = {"create_topic"}
+HARMLESS = {"create_topic", "write_state"}
 ALL = "all-in-one-run"
 
 
@@ -168,6 +171,8 @@ def test_a_run_fails_if_a_fault_is_disabled(
     monkeypatch.setattr(run, "REPAIR_AFTER_S", 0)
     monkeypatch.setattr(faults, "REPLACED_AFTER_S", 0)
     monkeypatch.setattr(moves.Moves, "wait_until_done", returning(None))
+    if kind == ALL:
+        monkeypatch.setattr(faults.FullDiskWork, "prepare", returning(None))
 
     scenario = all_in_one_file(tmp_path) if kind == ALL else DISABLED[kind].scenario
     outcome = run_once(scenario, tmp_path / "run")

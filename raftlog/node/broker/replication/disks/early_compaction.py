@@ -20,7 +20,6 @@ from raftlog.node.storage.log.log import Log
 
 ACTIVE_SHARE: Final = 1 / 8  # The part of the free space that the active segments may take.
 LOG_BYTES_MIN: Final = 16 * 1024  # The side files of another segment take this much.
-SEGMENT_BYTES_MIN: Final = 64 * 1024  # For a log whose compaction is behind.
 # While new state is refused, each segment ends at this age. A few tombstones may free much.
 SHORT_SEGMENT_MS: Final = 15_000
 
@@ -54,7 +53,9 @@ class EarlyCompaction:
                 continue
             # Those below half of the average hold less than half of all bytes together.
             is_large = are_large and 2 * log.segments.active.size_bytes * len(logs) >= active_bytes
-            is_rolled = (is_large or (is_short and self._is_old(log))) and self._roll(log)
+            # A log whose compaction is held up would only collect small segments.
+            is_large &= not self._is_behind(log)
+            is_rolled = (is_large or (is_short and self._is_old(log))) and _roll(log)
             if name.topic != SHARE_STATE_TOPIC:
                 await self._cleaner.clean_early(name, log)
             elif is_rolled or self._is_behind(log):
@@ -69,15 +70,11 @@ class EarlyCompaction:
         done_offset = max(self._cleaner.cleaned_offset(log), log.log_start_offset)
         return done_offset < log.segments.active.base_offset
 
-    def _roll(self, log: Log) -> bool:
-        """Close the active segment. Return False if it is empty, or if that is of no use.
 
-        A log that can't be compacted now would only collect small segments.
-        """
-        active_bytes = log.segments.active.size_bytes
-        if not active_bytes or (active_bytes < SEGMENT_BYTES_MIN and self._is_behind(log)):
-            return False
-        with contextlib.suppress(KafkaStorageError):  # The old segment stays active.
+def _roll(log: Log) -> bool:
+    """Close the active segment. Return False if it is empty, or has to stay active."""
+    if log.segments.active.size_bytes:
+        with contextlib.suppress(KafkaStorageError):
             log.roll()
             return True
-        return False
+    return False
