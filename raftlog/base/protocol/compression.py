@@ -42,8 +42,8 @@ GZIP_WINDOW_BITS: Final = 31
 _GZIP_STEP_BYTES: Final = 32 * 1024  # Of input. zlib copies the rest of it after each member.
 # A trial reads this many blocks or members, and one more for each TRIAL_BLOCK_BYTES of its limit.
 # Clients write blocks of 32 KiB or more.
-TRIAL_BLOCKS_MIN: Final = 8
-TRIAL_BLOCK_BYTES: Final = 4096
+TRIAL_BLOCKS_MIN: Final = 2
+TRIAL_BLOCK_BYTES: Final = 16 * 1024
 
 
 class Compression(enum.IntEnum):

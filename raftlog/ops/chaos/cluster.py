@@ -279,6 +279,10 @@ class ChaosCluster:
         disk.size_bytes = size_bytes
         self.take_space(node_id, spare_bytes=free_bytes)
 
+    def free_bytes(self, node_id: int) -> int:
+        """Return the free space of a disk after `shrink_disk`."""
+        return self.disks[node_id].room_bytes - launcher.used_bytes(self.data(node_id).parent)
+
     def relieve_disks(self) -> None:
         """End what `delay_flushes`, `take_space` and `shrink_disk` have begun."""
         for disk in self.disks.values():

@@ -16,7 +16,7 @@ from raftlog.clients.connection.errors import ClientError
 from .cluster import ChaosCluster
 from .corruption import committed_segments, corrupt
 from .fleet import Fleet
-from .full_disks import DISK_BYTES, MARGIN_BYTES, FullDiskWork
+from .full_disks import DISK_BYTES, FULL_BYTES, FullDiskWork
 from .links import BROKER_PORT, CLIENTS, CLIENTS_NODE, CONTROLLER, KINDS, REPLICATION, Slowness
 from .moves import Moves
 from .namespaces import Namespaces
@@ -401,16 +401,18 @@ class Faults:
         self._work.prepare()
         self._refusal_count = self._count_refusals()
         for node_id in self.cluster.nodes:
-            # The next records of the clients take the rest.
-            self.cluster.shrink_disk(node_id, size_bytes=DISK_BYTES, free_bytes=MARGIN_BYTES)
             text = f"records have filled the disk of node {node_id}"
             self._record_lasting_fault(disk_lane(node_id), "disk full", text, [node_id])
-        self._require_all_full("records should fill all disks")
+        self._keep_disks_full()
 
-    def _require_all_full(self, text: str) -> None:
+    def _keep_disks_full(self) -> None:
+        """Take the room beyond each margin. A restart frees some, because it ends the journal."""
+        for node_id, disk in self.cluster.disks.items():
+            if not disk.size_bytes or self.cluster.free_bytes(node_id) >= FULL_BYTES:
+                self.cluster.shrink_disk(node_id, size_bytes=DISK_BYTES, free_bytes=FULL_BYTES)
         self._proofs.require(
             lambda: self._work.full_nodes() >= set(self.cluster.nodes),
-            otherwise=f"{text}, but a node still takes records",
+            otherwise="all disks should be full, but a node still takes records",
         )
 
     def _count_refusals(self) -> int:
@@ -421,7 +423,7 @@ class Faults:
         transactions, and finish jobs of a queue. The step fails if that does not work, or if a
         disk runs out of space.
         """
-        self._require_all_full("state should be written to full disks")
+        self._keep_disks_full()
         size_bytes = self._work.write_state()
         if count := self._count_refusals() - self._refusal_count:
             raise ClientError(f"the disks had no room for {count} writes")
@@ -431,7 +433,7 @@ class Faults:
         """After `fill_with_records`, run the commands that `raftlog doctor` prints for the full
         disks. The step fails unless the same disks then take records again.
         """
-        self._require_all_full("the advice should be for full disks")
+        self._keep_disks_full()
         for arguments in self._work.advice():
             self._command(*arguments, *(["--yes"] if "delete-records" in arguments else []))
         deadline_s = time.monotonic() + COMMAND_TIMEOUT_S

@@ -27,6 +27,7 @@ from raftlog.ops.doctor.health import health_reports
 MIB: Final = 1024 * 1024
 DISK_BYTES: Final = 80 * MIB
 MARGIN_BYTES: Final = DISK_BYTES // 10
+FULL_BYTES: Final = MARGIN_BYTES * 9 // 10  # What is free when producers have just been refused.
 BALLAST: Final = "chaos-ballast"
 BALLAST_BYTES: Final = 3 * MARGIN_BYTES  # So the advice can leave all other topics alone.
 RECORD_BYTES: Final = MIB // 4
@@ -120,30 +121,28 @@ class FullDiskWork:
 
         offsets = [Position(BALLAST, each, self._offset, METADATA) for each in range(PARTITIONS)]
         if self._offset % COMMITS_PER_TRANSACTION:
-            self._commit_patiently(group, offsets)
+            self._patiently(lambda: group.commit(offsets=offsets, asynchronous=False))
         else:
             producer.begin_transaction()
             metadata = group.consumer_group_metadata()
             producer.send_offsets_to_transaction(offsets, metadata, TIMEOUT_S)
             producer.commit_transaction(TIMEOUT_S)
-        [found] = group.committed([Position(BALLAST, 0)], TIMEOUT_S)
+        [found] = self._patiently(lambda: group.committed([Position(BALLAST, 0)], TIMEOUT_S))
         if found.offset != self._offset:
             raise ClientError(f"a group has committed {self._offset}, but has {found.offset}")
 
-    def _commit_patiently(self, group: Any, offsets: list[Any]) -> None:
-        """Repeat a commit as an application does. librdkafka gives up after a few attempts."""
+    def _patiently(self, call: Callable[[], Any]) -> Any:
+        """Repeat a call as an application does. librdkafka gives up after a few attempts."""
         from confluent_kafka import KafkaException
 
         deadline_s = time.monotonic() + TIMEOUT_S
         while True:
             try:
-                group.commit(offsets=offsets, asynchronous=False)
+                return call()
             except KafkaException:
                 if time.monotonic() >= deadline_s:
                     raise
                 self._sleep(0.2)
-            else:
-                return
 
     def _finish_jobs(self) -> None:
         admin = connect(RecordAdmin, self._brokers)

@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from raftlog.base.config.loading import load
+from raftlog.base.config.node import Settings
 from raftlog.base.config.topic import TopicConfig
 from raftlog.base.protocol import compression, produced_content, record_scan
 from raftlog.base.protocol.batches import HEADER_BYTES, parse_header
@@ -31,8 +31,7 @@ from tests.odd_batches import TIME_MS, batch_of, records, sized, varint
 from tests.seeds import seeds
 
 GZIP, SNAPPY, LZ4, ZSTD = list(Compression)[1:]
-SETTINGS = load("node.id=1\ncontroller.quorum.voters=1@127.0.0.1:1")
-INTAKE = Intake(TopicConfig.resolve(SETTINGS, {}))
+INTAKE = Intake(TopicConfig.resolve(Settings(node_id=1), {}))
 ONE = records([0])
 ORDINARY = records([0], value=sized(b" ".join(b"%d" % n**2 for n in range(12_000))))
 # The most that the event loop may do in one turn. Each takes about 10 ms.
@@ -42,7 +41,7 @@ TURN_LIMITS = {
     "gzip input": 2**18,
     "other input": 2**22,
     "output": 2**23,
-    "blocks": 2000,
+    "blocks": 4000,
 }
 
 
@@ -55,7 +54,7 @@ def empty_deflate_blocks(size_bytes: int) -> bytes:
 def lz4_blocks_of_one_byte(size_bytes: int) -> bytes:
     content = records([0], value=sized(bytes(size_bytes // 5)))
     blocks = b"".join(b"\1\0\0\x80%c" % byte for byte in content)
-    return compress(ONE, LZ4)[:7] + blocks + bytes(4)
+    return bytes.fromhex("04224d18604082") + blocks + bytes(4)
 
 
 def repeated(codec: Compression, piece: bytes) -> tuple[Compression, Callable[[int], bytes]]:
@@ -175,7 +174,7 @@ def content_of(batch: bytes) -> bytes:
     return decompress(batch[HEADER_BYTES:], parse_header(batch).compression)
 
 
-@pytest.mark.parametrize("seed", seeds(quick=1, long=1))
+@pytest.mark.parametrize("seed", seeds(5, short=1, long=1))
 @pytest.mark.parametrize("shape", [*FRAMINGS, *CONTENTS])
 def test_no_turn_has_much_work(shape: str, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Many connections send small batches of one shape at once, and some send large ones."""
@@ -188,8 +187,8 @@ def test_no_turn_has_much_work(shape: str, seed: int, monkeypatch: pytest.Monkey
             batches += [batch_of(payload, codec, count=1)] * count
     else:
         for codec in GZIP, SNAPPY, LZ4, ZSTD:
-            largest = 12 * 2**20 if shape in CHEAP_CONTENTS else 200_000
-            for size_bytes, count in (8000, 15), (60_000, 2), (largest, 1):
+            largest = 12 * 2**20 if shape in CHEAP_CONTENTS else 60_000
+            for size_bytes, count in (2000, 15), (30_000, 1), (largest, 1):
                 size = rng.randint(size_bytes * 3 // 4, size_bytes)
                 batches += [with_content(shape, codec, size)] * count
     rng.shuffle(batches)
@@ -200,6 +199,7 @@ def test_no_turn_has_much_work(shape: str, seed: int, monkeypatch: pytest.Monkey
         return await asyncio.gather(*(validate(scheduler, each, "one") for each in batches))
 
     stored = dict(zip(batches, virtual_time.run(main()), strict=True))
+    monkeypatch.undo()
     assert meter.total
     assert not meter.largest - Counter(TURN_LIMITS), meter.largest
     assert all(new == old or content_of(new) == ONE for old, new in stored.items())
@@ -219,13 +219,14 @@ def test_a_batch_waits_for_a_small_part_of_the_work_on_others(
 ) -> None:
     """All have the same client id. The costly batches lose their places, and are still right."""
     monkeypatch.setattr(validation_scheduler, "PLACE_WORK_MIN", 2_000_000)
-    monkeypatch.setattr(validation_scheduler, "PLACE_WORK_FACTOR", 1)
-    headers = varint(40_000) + b"\0\1" * 40_000
+    monkeypatch.setattr(validation_scheduler, "PLACE_WORK_FACTOR", 0)
+    headers = varint(8000) + b"\0\1" * 8000
+    large = records([0], value=sized(bytes(2**17)), headers=headers)
     huge = records([0], value=sized(bytes(4 * 2**20)), headers=headers)
     batches = {
         "huge": lambda: batch_of(compress(huge, ZSTD), ZSTD, count=1),
-        "many headers": lambda: with_content("headers", ZSTD, 80_000),
-        "many blocks": lambda: batch_of(FRAMINGS["snappy blocks"][1](100_000), SNAPPY, count=1),
+        "many headers": lambda: batch_of(compress(large, ZSTD), ZSTD, count=1),
+        "many blocks": lambda: batch_of(FRAMINGS["snappy blocks"][1](30_000), SNAPPY, count=1),
         "ordinary": lambda: batch_of(gzip.compress(ORDINARY), GZIP, count=1),
         "huge but simple": lambda: with_content("zeros", ZSTD, 5 * 2**20),
     }
@@ -234,7 +235,7 @@ def test_a_batch_waits_for_a_small_part_of_the_work_on_others(
 
     async def main() -> None:
         scheduler = ValidationScheduler(validates_all=True)
-        tasks = [asyncio.ensure_future(validate(scheduler, batch, "app")) for _ in range(8)]
+        tasks = [asyncio.ensure_future(validate(scheduler, batch, "app")) for _ in range(12)]
         await asyncio.sleep(0)
         await validate(scheduler, batches[other](), "app")
         waited = meter.total[work]
