@@ -63,7 +63,8 @@ async def _copy(spec: Spec, stop: Stop) -> None:
 
 
 async def _stop(client: Any) -> None:
-    with contextlib.suppress(Exception):
+    # aiokafka lets the cancellation of its own fetch escape, if that waits for a retry.
+    with contextlib.suppress(Exception, asyncio.CancelledError):
         await asyncio.wait_for(client.stop(), CLOSE_TIMEOUT_S)
 
 

@@ -406,13 +406,19 @@ class Faults:
         self._keep_disks_full()
 
     def _keep_disks_full(self) -> None:
-        """Take the room beyond each margin. A restart frees some, because it ends the journal."""
-        for node_id, disk in self.cluster.disks.items():
-            if not disk.size_bytes or self.cluster.free_bytes(node_id) >= FULL_BYTES:
-                self.cluster.shrink_disk(node_id, size_bytes=DISK_BYTES, free_bytes=FULL_BYTES)
+        """Take the room beyond each margin, until all nodes refuse producers.
+
+        A node that is starting may still free some, because it removes its journal.
+        """
+
+        def take_and_ask() -> bool:
+            for node_id, disk in self.cluster.disks.items():
+                if not disk.size_bytes or self.cluster.free_bytes(node_id) >= FULL_BYTES:
+                    self.cluster.shrink_disk(node_id, size_bytes=DISK_BYTES, free_bytes=FULL_BYTES)
+            return self._work.full_nodes() >= set(self.cluster.nodes)
+
         self._proofs.require(
-            lambda: self._work.full_nodes() >= set(self.cluster.nodes),
-            otherwise="all disks should be full, but a node still takes records",
+            take_and_ask, otherwise="all disks should be full, but a node still takes records"
         )
 
     def _count_refusals(self) -> int:

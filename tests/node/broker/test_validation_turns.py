@@ -80,8 +80,8 @@ CONTENTS: dict[str, Callable[[int], tuple[bytes, int]]] = {
         1,
     ),
     "many long keys": lambda size: (
-        records(range(size // 4000), headers=b"\2" + sized(b"k" * 4000) + b"\1"),
-        size // 4000,
+        records(range(size // 4000 + 1), headers=b"\2" + sized(b"k" * 4000) + b"\1"),
+        size // 4000 + 1,
     ),
     "zeros": lambda size: (records([0], value=sized(bytes(size))), 1),
 }
@@ -100,6 +100,7 @@ class Meter:
         self.largest: Counter[str] = Counter()
         self.total: Counter[str] = Counter()  # Also in threads.
         self._turn: Counter[str] = Counter()
+        self.of_huge_calls: Counter[str] = Counter()  # They leave the other thread free.
         self._is_in_thread = False
         run, step = CodecCall.run, record_scan.RecordScan.step
         decode, bounded = record_scan.utf_8_decode, produced_content.decompress_bounded
@@ -107,7 +108,10 @@ class Meter:
 
         def run_in_thread(call: CodecCall[Any]) -> None:
             self._is_in_thread = True
+            before = self.total.copy()
             run(call)
+            if call.is_huge:
+                self.of_huge_calls += self.total - before
             self._is_in_thread = False
 
         def counted_step(scan: Any) -> bool:
@@ -238,7 +242,7 @@ def test_a_batch_waits_for_a_small_part_of_the_work_on_others(
         tasks = [asyncio.ensure_future(validate(scheduler, batch, "app")) for _ in range(12)]
         await asyncio.sleep(0)
         await validate(scheduler, batches[other](), "app")
-        waited = meter.total[work]
+        waited = meter.total[work] - meter.of_huge_calls[work]
         stored = await asyncio.gather(*tasks)
         assert waited < meter.total[work] / 4
         assert {content_of(each) for each in stored} == {content_of(batch)}

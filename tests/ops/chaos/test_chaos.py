@@ -69,6 +69,11 @@ SCENARIOS = {
             { do = "take_space", nodes = "leader", expect = ["new-leader"] },
             { do = "repair_disks" },
             { do = "wait" },
+            { do = "fill_with_records" },
+            { do = "write_state" },
+            { do = "follow_advice" },
+            { do = "repair_disks" },
+            { do = "wait" },
             { do = "vanish", nodes = "controller", expect = ["election"] },
         ]
         settings = { "log.flush.interval.messages" = 1 }
