@@ -281,7 +281,8 @@ class ChaosCluster:
 
     def free_bytes(self, node_id: int) -> int:
         """Return the free space of a disk after `shrink_disk`."""
-        return self.disks[node_id].room_bytes - launcher.used_bytes(self.data(node_id).parent)
+        room_bytes: int = self.disks[node_id].room_bytes
+        return room_bytes - launcher.used_bytes(self.data(node_id).parent)
 
     def relieve_disks(self) -> None:
         """End what `delay_flushes`, `take_space` and `shrink_disk` have begun."""
