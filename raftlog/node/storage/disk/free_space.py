@@ -11,7 +11,9 @@ from raftlog.node.core import margin
 
 # A copy must leave this much free, because a full disk would take the other partitions offline.
 SPARE_BYTES: Final = 16 * 1024 * 1024
-NEARLY_NOTHING: Final = 1 / 32  # Of the margin.
+# Parts of the margin. A node's own writes leave more than either of them free.
+TAKEN_BY_OTHERS: Final = 1 / 10
+NEARLY_NOTHING: Final = 1 / 32
 
 
 async def has_room(files: Files, directory: str, size_bytes: int) -> bool:
@@ -39,5 +41,8 @@ def margin_left(files: Files, settings: Settings) -> int | None:
 
 
 def has_room_for_new_metadata(files: Files, settings: Settings) -> bool:
+    """True also if another program has taken the margin. The log then has preallocated space."""
     free_bytes, margin_bytes = _metadata_space(files, settings)
+    if free_bytes < TAKEN_BY_OTHERS * margin_bytes:
+        return True
     return margin.has_room(margin.Need.NEW, free_bytes=free_bytes, margin_bytes=margin_bytes)
