@@ -242,6 +242,7 @@ class FullCluster(OperatedCluster):
 
 
 @pytest.mark.seeded
+@pytest.mark.long
 def test_the_logs_of_state_stay_small_for_a_year() -> None:
     """The clocks jump from one burst of work to the next. No write of state is ever refused."""
     bursts = sized(ci=24, soak=365)
@@ -313,6 +314,7 @@ def test_new_state_is_refused_while_old_groups_continue(kind: str) -> None:
     virtual_time.run(main())
 
 
+@pytest.mark.long
 def test_groups_can_be_deleted_when_their_state_has_taken_its_part_of_the_margin() -> None:
     async def main() -> None:
         cluster = FullCluster()
@@ -338,6 +340,7 @@ def test_groups_can_be_deleted_when_their_state_has_taken_its_part_of_the_margin
     virtual_time.run(main())
 
 
+@pytest.mark.long
 def test_a_full_follower_keeps_its_margin_while_the_others_have_room() -> None:
     async def main() -> None:
         cluster = FullCluster()

@@ -74,6 +74,7 @@ class MemoryReplicas:
         self.logs: dict[TopicPartition, list[bytes]] = {}
         self.is_held = False
         self.is_cut_off = False
+        self.space = SimpleNamespace(is_freeing=False)
         self.is_isolated = False
         self.held: list[Callable[[], None]] = []
         self.refusal: ApiError | None = None
