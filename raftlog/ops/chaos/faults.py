@@ -16,7 +16,7 @@ from raftlog.clients.connection.errors import ClientError
 from .cluster import ChaosCluster
 from .corruption import committed_segments, corrupt
 from .fleet import Fleet
-from .full_disks import DISK_BYTES, FULL_BYTES, FullDiskWork
+from .full_disks import DISK_BYTES, FULL_BYTES, SIZE_STEP_BYTES, FullDiskWork
 from .links import BROKER_PORT, CLIENTS, CLIENTS_NODE, CONTROLLER, KINDS, REPLICATION, Slowness
 from .moves import Moves
 from .namespaces import Namespaces
@@ -414,7 +414,9 @@ class Faults:
         def take_and_ask() -> bool:
             for node_id, disk in self.cluster.disks.items():
                 if not disk.size_bytes or self.cluster.free_bytes(node_id) >= FULL_BYTES:
-                    self.cluster.shrink_disk(node_id, size_bytes=DISK_BYTES, free_bytes=FULL_BYTES)
+                    # With equal sizes, `doctor` could take the disks of one host for one disk.
+                    size_bytes = DISK_BYTES + node_id * SIZE_STEP_BYTES
+                    self.cluster.shrink_disk(node_id, size_bytes=size_bytes, free_bytes=FULL_BYTES)
             return self._work.full_nodes() >= set(self.cluster.nodes)
 
         self._proofs.require(

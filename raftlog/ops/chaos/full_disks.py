@@ -26,6 +26,7 @@ from raftlog.ops.doctor.health import health_reports
 
 MIB: Final = 1024 * 1024
 DISK_BYTES: Final = 80 * MIB
+SIZE_STEP_BYTES: Final = 64 * 1024  # Each further node's disk is larger by this much.
 MARGIN_BYTES: Final = DISK_BYTES // 10
 FULL_BYTES: Final = MARGIN_BYTES * 9 // 10  # What is free when producers have just been refused.
 BALLAST: Final = "chaos-ballast"

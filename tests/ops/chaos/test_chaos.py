@@ -69,14 +69,19 @@ SCENARIOS = {
             { do = "take_space", nodes = "leader", expect = ["new-leader"] },
             { do = "repair_disks" },
             { do = "wait" },
-            { do = "fill_with_records" },
-            { do = "write_state" },
-            { do = "follow_advice" },
-            { do = "repair_disks" },
-            { do = "wait" },
             { do = "vanish", nodes = "controller", expect = ["election"] },
         ]
         settings = { "log.flush.interval.messages" = 1 }
+    """,
+    "full-disks": """
+        measure = "cure"
+        steps = [
+            { do = "fill_with_records" },
+            { do = "write_state" },
+            { do = "cut_power" },
+            { do = "start" },
+            { do = "follow_advice" },
+        ]
     """,
     "disk-errors": '[settings]\n"log.segment.bytes" = 4096\n'
     '"replica.high.watermark.checkpoint.interval.ms" = 1000\n'
@@ -124,6 +129,11 @@ SHORT = "one-node"
 MARKS = {
     SHORT: (),
     "growth": pytest.mark.soak,
+    # In CI, test_disk_margin.py fills simulated disks, and test_disk_that_fills.py a real one.
+    "full-disks": (
+        pytest.mark.soak,
+        pytest.mark.skipif(not CAN_DELAY_FLUSHES, reason="it needs Linux"),
+    ),
     "bad-machines": (
         pytest.mark.long,
         pytest.mark.skipif(not CAN_DELAY_FLUSHES, reason="it needs Linux"),
