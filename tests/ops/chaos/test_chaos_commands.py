@@ -115,7 +115,7 @@ class TestScenarios:
         assert scenario_files.load(str(path)).name == "mine"
         with pytest.raises(ClientError, match="no such file"):
             scenario_files.load(str(tmp_path / "other.toml"))
-        with pytest.raises(InvalidArgument, match="the scenarios are copies, damaged-tail"):
+        with pytest.raises(InvalidArgument, match="the scenarios are all-disks-full, copies"):
             scenario_files.load("mine")
 
     def test_the_same_seed_gives_the_same_rounds(self) -> None:

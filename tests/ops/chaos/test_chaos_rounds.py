@@ -58,6 +58,7 @@ class Scripted(run.ChaosRun):
             elect=Mock(),
             read_followers=dict,
             moves=Mock(),
+            work=Mock(),
         )
 
     def sleep(self, seconds: float) -> None:
