@@ -73,7 +73,8 @@ def used_bytes(directory: str | os.PathLike[str]) -> int:
             continue  # The node's log and the control file are not on the disk.
         for name in names:
             with contextlib.suppress(FileNotFoundError):
-                total_bytes += os.stat(os.path.join(folder, name)).st_blocks * STAT_BLOCK_BYTES
+                found = os.stat(os.path.join(folder, name))
+                total_bytes += getattr(found, "st_blocks", 0) * STAT_BLOCK_BYTES
     return total_bytes
 
 
