@@ -110,8 +110,8 @@ if TYPE_CHECKING:
     from raftlog.node.storage.log.appending import Appended
     from raftlog.node.storage.manager import LogManager
 
-# A coordinator must know whether its records were committed. Its clients stop waiting sooner.
 MARKER_BYTES: Final = 78  # The batch that ends a transaction.
+# A coordinator must know whether its records were committed. Its clients stop waiting sooner.
 INTERNAL_APPEND_TIMEOUT_MS: Final = 86_400_000
 
 
