@@ -60,6 +60,7 @@ Hidden broker configs, through which the tools query a broker
     health_limits.py      the limits that the doctor and the alert rules share
     health_report.py      hung disks, unreachable leaders and failed compactions
     work_report.py        the progress and the last exceptions of a group's workers
+    log_report.py         the segments of a replica, and when its records have arrived
     aside_report.py       set-aside records
     scrub_report.py       damage and repairs
     archive_report.py     the state of the archive

@@ -11,6 +11,7 @@ own_certificate.py           checks the node's TLS certificates: host names and 
 own_name.py                  where to listen if the machine's own name is a loopback address
 answers.py                   the types of request handlers, and generic error responses
 otlp.py                      decodes the metrics that clients push
+log_reports.py               the segments of a replica, and when its records have arrived
 work_reports.py              what a user may see of the progress and exceptions of workers
 
 run.py                       the process: settings, signals, logging, exit status

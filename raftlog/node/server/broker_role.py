@@ -117,6 +117,7 @@ from raftlog.node.server.dispatch.quotas import QuotaMeter
 from raftlog.node.server.dispatch.router import Router
 from raftlog.node.server.dispatch.serving import make_listeners, make_router, reachable
 from raftlog.node.server.features import NODE_FEATURES
+from raftlog.node.server.log_reports import log_report
 from raftlog.node.server.work_reports import WorkReports
 from raftlog.node.storage.manager import LogManager
 
@@ -522,6 +523,7 @@ class BrokerRole:
                 if archive_manager
                 else None,
                 work=work_reports.report,
+                log=partial(log_report, self.replicas.partitions, self._environment.clock),
             ),
             ConsumerGroupHandlers(
                 settings, coordinators=self.coordinators, metadata=metadata, access=access

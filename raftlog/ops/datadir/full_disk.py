@@ -203,7 +203,7 @@ def _plan(
     journal_ends = incomplete_segments(directory)
     candidates = []
     for log in logs:
-        committed = _candidates(log, image, high_watermarks.get(_name_of(log), 0), journal_ends)
+        committed = _candidates(log, image, high_watermarks.get(log.partition, 0), journal_ends)
         if log.topic in tiered:
             candidates.append(_uploaded(log, list(committed), catalog))
         else:
@@ -240,7 +240,7 @@ def _confirm(
     confirmed = []
     kept: dict[TopicPartition, Kept] = {}
     for candidate in chosen:
-        name = _name_of(candidate.log)
+        name = candidate.log.partition
         if name in kept:
             continue
         reason = next((reasons[each] for each in candidate.uploads if each in reasons), None)
@@ -254,7 +254,7 @@ def _confirm(
 def _deletions_of(candidates: Sequence[_Candidate]) -> list[Deletion]:
     deletions: dict[str, Deletion] = {}
     for log, segment, end_offset, _ in candidates:
-        first = Deletion(_name_of(log), log.path, _base_of(segment), end_offset)
+        first = Deletion(log.partition, log.path, _base_of(segment), end_offset)
         deletion = deletions.setdefault(log.path, first)
         deletion.segments.append(segment)
         deletion.end_offset = end_offset
@@ -283,8 +283,8 @@ def _uploaded(
     epochs = checkpoints.read(
         files, f"{log.path}/{checkpoints.LEADER_EPOCHS}", EpochCache.from_text
     )
-    remote = catalog.of(ArchiveName(log.topic, topic_id, _name_of(log).partition))
-    log_start = _read_offsets(Path(log.path).parent, checkpoints.LOG_STARTS).get(_name_of(log), 0)
+    remote = catalog.of(ArchiveName(log.topic, topic_id, log.partition.partition))
+    log_start = _read_offsets(Path(log.path).parent, checkpoints.LOG_STARTS).get(log.partition, 0)
 
     for candidate in candidates:
         uploads = []
@@ -333,7 +333,7 @@ def _candidates(
     if not log.segments or any(name.endswith(SWAP) for name in os.listdir(log.path)):
         # A compaction was interrupted. Only the node's startup can tell which segments are valid.
         return
-    state = image.partition(_name_of(log))
+    state = image.partition(log.partition)
     is_only_replica = state is not None and len(state.replicas) == 1
     for segment, following in zip(log.segments, (*log.segments[1:], None), strict=True):
         if following is not None and begins_inside(following, segment):
@@ -409,11 +409,6 @@ def _create_empty(path: Path) -> None:
 
 def _read_offsets(directory: Path, name: str) -> Mapping[TopicPartition, Offset]:
     return checkpoints.OffsetCheckpoints(OsFiles(), str(directory)).read(name)
-
-
-def _name_of(log: PartitionFiles) -> TopicPartition:
-    _, _, index = log.name.rpartition("-")
-    return TopicPartition(log.topic, int(index))
 
 
 def _base_of(segment: Segment) -> Offset:

@@ -80,6 +80,10 @@ class PartitionFiles(NamedTuple):
         return os.path.basename(self.path)
 
     @property
+    def partition(self) -> TopicPartition:
+        return TopicPartition(self.topic, int(self.name.rpartition("-")[2]))
+
+    @property
     def size_bytes(self) -> int:
         return sum(segment.size_bytes for segment in self.segments)
 

@@ -16,6 +16,7 @@ Facts from a running cluster
     bad_batches.py      the malformed batches at which groups stand
     queues.py           the dead letters of share groups, and jobs without a worker
     growth.py           how fast the partitions grow
+    segments.py         where the segments end on disks that lack room
     health.py           faults of disks, and leaders that followers can't reach
     clocks.py           machines with a wrong clock
     denials.py          the ACLs that may explain why a job lacks a right

@@ -56,9 +56,20 @@ from .aside import set_aside_in_directory
 from .certificates import damages_of_addresses
 from .checks.disks import HORIZONS_S
 from .checks.settings import TOPIC_SETTINGS
-from .facts import Broker, Clock, Damage, Directory, Facts, Growth, Partition, Setting
+from .facts import (
+    Broker,
+    Clock,
+    Damage,
+    Directory,
+    Facts,
+    Growth,
+    Partition,
+    Replica,
+    Setting,
+    kept_on_disk,
+)
 from .findings import listed, some, verb
-from .growth import kept_on_disk, largest_topic, unlimited_topics
+from .growth import unlimited_topics
 from .metadata_files import damages_of_controller, repairable
 from .stored_quorum import StoredController, quorum_damages
 from .topic_ids import damaged_topic_ids
@@ -518,15 +529,17 @@ def directory_of(
     """Return the space on the disk of a log directory, and how fast its partitions grow."""
     in_force = BrokerConfigs.of(settings, metadata.image, settings.node_id).in_force()
     usual = topic_settings(in_force, {})
-    growth = []
+    replicas = []
     known: dict[str, Mapping[str, Setting]] = {}  # The settings by topic.
     for each in files:
         own = metadata.image.topic_configs(each.topic)
         is_retention_known = _is_known(settings) or "retention.ms" in own
         has_unseen_limit = any("retention" in name and name not in own for name in unseen)
+        growth = []
         if each.size_bytes and is_retention_known and not has_unseen_limit:
             known[each.topic] = topic_settings(in_force, own) if own else usual
-            growth += growth_of(each, known[each.topic], now_s=time.time())
+            growth = growth_of(each, known[each.topic], now_s=time.time())
+        replicas.append(Replica(each.partition, each.size_bytes, tuple(growth)))
     sizes = [(each.topic, each.size_bytes) for each in files]
     return Directory(
         _owner_of(place, settings),
@@ -534,8 +547,7 @@ def directory_of(
         str(place),
         "the file system is read-only" if is_read_only(place) else None,
         *space_of(place),
-        tuple(growth),
-        largest_topic(sizes),
+        tuple(replicas),
         free_inodes_of(place),
         unlimited_topics(sizes, lambda topic: known.get(topic, {})),
     )

@@ -13,12 +13,14 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftlog.base.config.archive import LIKE_RETENTION
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.archive_questions import ArchiveAnswer
 from raftlog.base.protocol.archive_report import ArchiveReport
 from raftlog.base.protocol.aside_report import AsideReport
 from raftlog.base.protocol.clocks import ClockReport
 from raftlog.base.protocol.health_report import HealthReport, ListenerReport
+from raftlog.base.protocol.log_report import Chunk
 from raftlog.base.protocol.scrub_report import ScrubReport
 from raftlog.base.protocol.work_report import GroupWork
 from raftlog.clients.admin.acls import Acl
@@ -88,6 +90,21 @@ class Setting(NamedTuple):
     is_fixed: bool = False  # Only a restart changes it.
 
 
+def kept_on_disk(config: Mapping[str, Setting]) -> tuple[int, int]:
+    """Return a topic's retention on a broker's disk, in ms and in bytes. -1 is no limit."""
+    values = {name: setting.value for name, setting in config.items()}
+
+    def limit(name: str) -> int:
+        local = int(values.get(f"local.{name}") or LIKE_RETENTION)
+        return (
+            local
+            if values.get("remote.storage.enable") == "true" and local != LIKE_RETENTION
+            else int(values.get(name) or -1)
+        )
+
+    return limit("retention.ms"), limit("retention.bytes")
+
+
 class Voter(NamedTuple):
     """A controller, as the active one sees it.
 
@@ -126,7 +143,16 @@ class Unlimited(NamedTuple):
 
     topic: str
     size_bytes: int
-    is_chosen: bool = False  # True if the topic itself has retention.ms=-1.
+
+
+class Replica(NamedTuple):
+    """A replica in a log directory. The offset and the chunks are known only if that lacks room."""
+
+    name: TopicPartition
+    size_bytes: int
+    growth: tuple[Growth, ...] = ()
+    start_offset: int = 0
+    chunks: tuple[Chunk, ...] = ()
 
 
 class Directory(NamedTuple):
@@ -142,8 +168,7 @@ class Directory(NamedTuple):
     problem: str | None = None
     total_bytes: int | None = None
     free_bytes: int | None = None
-    growth: tuple[Growth, ...] = ()
-    largest: str = ""  # The topic that takes the most space.
+    replicas: tuple[Replica, ...] = ()
     free_inodes: int | None = None  # Only `doctor DIR` sets it. Brokers report it as their health.
     unlimited: tuple[Unlimited, ...] = ()
 
@@ -151,9 +176,9 @@ class Directory(NamedTuple):
 class Reading(NamedTuple):
     """How far a group has read one partition.
 
-    `recent` is the first offset that is younger than FAR_BEHIND_MS. `safe` is the first offset that
-    is younger than NEAR_SHARE of the retention. Each is None if it is not known, and `safe` also
-    if nothing is deleted.
+    `recent` is the first offset that has not waited for FAR_BEHIND_MS. `safe` is the first offset
+    whose timestamp is younger than NEAR_SHARE of the retention. Each is None if it is not known,
+    and `safe` also if nothing is deleted.
 
     For a share group, `committed` is the first record that it has not finished, and `finished`
     counts those after it that it has.
@@ -221,7 +246,7 @@ class Queue:
     is_ordered: bool = False
     # What the ordered workers that run say about their other partitions.
     presences: Mapping[TopicPartition, Presence] = field(default_factory=dict)
-    ordered_ms: int = 0  # The age of their oldest due record, by its timestamp.
+    ordered_ms: int = 0  # The age of their oldest due record.
     subscribed: Collection[str] = ()  # The topics that the members of a share group read.
     work: Sequence[GroupWork] = ()  # By the brokers that report it.
 

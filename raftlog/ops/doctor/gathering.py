@@ -58,6 +58,7 @@ from raftlog.pipelines.job_state.owners import Pipeline, Role
 from .aside import set_aside_in_cluster
 from .bad_batches import bad_batches_of
 from .checks.clients import OPEN_MS_MAX
+from .checks.disk_fixes import MARGIN
 from .checks.leaderless import SHARED_DISK
 from .checks.queues import WINDOW_CAP
 from .checks.schemas import has_protected_schemas
@@ -72,10 +73,11 @@ from .facts import (
     OpenTransaction,
     Partition,
     Reading,
+    Replica,
     Scrubs,
     Setting,
 )
-from .growth import future_records, growth_of_replicas, largest_topic, unlimited_topics
+from .growth import future_records, growth_of_replicas, unlimited_topics
 from .health import health_report, health_reports
 from .job_description import permitted_gaps, permitted_jobs
 from .queues import ordered_queues_of, queues_of
@@ -87,6 +89,7 @@ from .reading import (
     offsets_beyond_end,
     rebalances_of,
 )
+from .segments import with_segments
 from .survey import Survey
 
 if TYPE_CHECKING:
@@ -98,6 +101,7 @@ HANGING_MS_MIN: Final = 900_000  # As in `raftlog transactions find-hanging`.
 PARTITIONS_SEARCHED_MAX: Final = 20_000  # For hanging transactions.
 DESCRIBED_MAX: Final = 50
 THROTTLE: Final = "follower.replication.throttled.rate"
+OTHER_SETTINGS: Final = (THROTTLE, MACHINE_SETTING, SHARED_DISK, RAFTLOG_ONLY, WINDOW_CAP, MARGIN)
 
 
 @dataclass(frozen=True)
@@ -225,7 +229,7 @@ def partitions_of(look: Look) -> list[Partition]:
 
 def broker_settings_of(look: Look) -> dict[int, dict[str, Setting]]:
     """Return the settings of the answering brokers. Also sets `is_raftlog` and `machines`."""
-    names = (*SHARED_SETTINGS, THROTTLE, MACHINE_SETTING, SHARED_DISK, RAFTLOG_ONLY, WINDOW_CAP)
+    names = (*SHARED_SETTINGS, *OTHER_SETTINGS)
     found = in_parallel(
         lambda node: settings_of(
             describe_configs(look.brokers, Resource(BROKER, str(node)), names)
@@ -284,7 +288,7 @@ def log_directories_of(look: Look) -> list[Directory]:
     )
     rows = [row for directories in found.values() for row in directories]
     growth = growth_of_replicas(look.brokers, rows, look.facts, now_ms=wall_ms())
-    return [
+    directories = [
         Directory(
             row.broker,
             look.facts.machines.get(row.broker) or (look.facts.brokers or {})[row.broker].host,
@@ -293,11 +297,13 @@ def log_directories_of(look: Look) -> list[Directory]:
             row.total_bytes,
             row.free_bytes,
             tuple(
-                each
+                Replica(
+                    TopicPartition(item.topic, item.partition),
+                    item.size_bytes,
+                    growth.get((row.broker, item.topic, item.partition), ()),
+                )
                 for item in row.replicas
-                for each in growth.get((row.broker, item.topic, item.partition), ())
             ),
-            largest_topic((item.topic, item.size_bytes) for item in row.replicas),
             unlimited=unlimited_topics(
                 ((item.topic, item.size_bytes) for item in row.replicas),
                 lambda topic: (look.facts.topic_settings or {}).get(topic, {}),
@@ -305,6 +311,7 @@ def log_directories_of(look: Look) -> list[Directory]:
         )
         for row in rows
     ]
+    return [with_segments(look.brokers, each, look.facts) for each in directories]
 
 
 def transactions_of(look: Look) -> list[OpenTransaction]:

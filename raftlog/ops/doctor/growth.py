@@ -9,10 +9,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from raftlog.base.config.archive import LIKE_RETENTION
 from raftlog.base.config.topic import keeps_every_key
 from raftlog.base.ids import TopicPartition
-from raftlog.clients.admin.queries.configs import TOPIC_SOURCE
 from raftlog.clients.admin.queries.log_dirs import LogDirectory
 from raftlog.clients.admin.queries.offsets import (
     EARLIEST,
@@ -27,7 +25,7 @@ from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
 
 from .checks.disks import HORIZONS_S
-from .facts import Facts, Growth, Setting, Unlimited
+from .facts import Facts, Growth, Setting, Unlimited, kept_on_disk
 
 SIZE_BYTES_MIN: Final = 1 << 20  # Smaller partitions do not fill a disk.
 NAMED_SHARE_MIN: Final = 0.001  # Topics with less of a directory's data are not worth naming.
@@ -94,21 +92,6 @@ def _trimmed(brokers: Brokers, tiered: Sequence[TopicPartition]) -> set[TopicPar
     }
 
 
-def kept_on_disk(config: Mapping[str, Setting]) -> tuple[int, int]:
-    """PURE. Return a topic's retention on a broker's disk, in ms and in bytes. -1 is no limit."""
-    values = {name: setting.value for name, setting in config.items()}
-
-    def limit(name: str) -> int:
-        local = int(values.get(f"local.{name}") or LIKE_RETENTION)
-        return (
-            local
-            if values.get("remote.storage.enable") == "true" and local != LIKE_RETENTION
-            else int(values.get(name) or -1)
-        )
-
-    return limit("retention.ms"), limit("retention.bytes")
-
-
 def growth_of(
     offsets: Sequence[OffsetAt], size_bytes: int, facts: Facts, topic: str, *, now_ms: int
 ) -> tuple[Growth, ...]:
@@ -141,14 +124,6 @@ def growth_of(
     return tuple(found)
 
 
-def largest_topic(sizes: Iterable[tuple[str, int]]) -> str:
-    """PURE. Return the topic whose partitions have the most bytes, or "" if there is none."""
-    sums: Counter[str] = Counter()
-    for topic, size_bytes in sizes:
-        sums[topic] += size_bytes
-    return max(sums, key=sums.__getitem__, default="")
-
-
 def unlimited_topics(
     sizes: Iterable[tuple[str, int]], configs_of: Callable[[str], Mapping[str, Setting]]
 ) -> tuple[Unlimited, ...]:
@@ -162,8 +137,7 @@ def unlimited_topics(
         configs = configs_of(topic) if size_bytes >= size_bytes_min else {}
         policy = configs.get("cleanup.policy")
         if policy and "compact" not in policy.value and max(kept_on_disk(configs)) < 0:
-            is_chosen = "retention.ms" in configs and configs["retention.ms"].source == TOPIC_SOURCE
-            found.append(Unlimited(topic, size_bytes, is_chosen))
+            found.append(Unlimited(topic, size_bytes))
     return tuple(found)
 
 

@@ -20,6 +20,7 @@ from raftlog.clients.admin.queries.groups import (
     Commit,
     describe_groups,
 )
+from raftlog.clients.admin.queries.log_reports import waiting_since_ms
 from raftlog.clients.admin.queries.offsets import LATEST, bounds_of, known_offsets
 from raftlog.clients.admin.queries.shares import ShareOffset, share_offsets
 from raftlog.clients.admin.retry_topics import is_later_topic, retry_prefix
@@ -186,9 +187,13 @@ def _add_ordered_age(
     leaders = brokers.leaders({key.topic for key in keys})
     ends = known_offsets(brokers, keys, LATEST, leaders=leaders)
     unread = {key: range(commits[key].offset, end) for key, end in ends.items()}
-    for backlog in backlogs_of(brokers, unread, leaders).values():
-        if backlog.is_readable and backlog.first_ms:
-            queue.ordered_ms = max(queue.ordered_ms, queue.now_ms - backlog.first_ms)
+    firsts = {
+        (key, unread[key].start): backlog.first_ms
+        for key, backlog in backlogs_of(brokers, unread, leaders).items()
+        if backlog.is_readable and backlog.first_ms
+    }
+    for since_ms in waiting_since_ms(brokers, firsts, now_ms=queue.now_ms).values():
+        queue.ordered_ms = max(queue.ordered_ms, queue.now_ms - since_ms)
 
 
 def _add_abandoned(
@@ -254,5 +259,6 @@ def _add_unattended(
     oldest = next(read_windows(brokers, {key: (start, end)}), None)
     if oldest is not None:
         queue.unattended[key.topic] += min(at.lag or end, end - start)
-        age_ms = queue.now_ms - (oldest.timestamp_ms or queue.now_ms)
-        queue.unattended_ms = max(queue.unattended_ms, age_ms)
+        first = {(key, oldest.offset): oldest.timestamp_ms or queue.now_ms}
+        (since_ms,) = waiting_since_ms(brokers, first, now_ms=queue.now_ms).values()
+        queue.unattended_ms = max(queue.unattended_ms, queue.now_ms - since_ms)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -23,6 +23,7 @@ from raftlog.clients.admin.queries.groups import (
     committed_by_group,
     describe_groups,
 )
+from raftlog.clients.admin.queries.log_reports import leader_reports
 from raftlog.clients.admin.queries.markers import before_last_markers
 from raftlog.clients.admin.queries.offsets import (
     EARLIEST,
@@ -114,7 +115,8 @@ def all_readings(
     readings = list(_with_captures(pipeline.brokers, readings, ends, facts, now_ms=now_ms))
     readings = _with_lateness(pipeline, readings, now_ms=now_ms)
     limits = size_limits(pipeline.brokers, ends, facts.topic_setting)
-    fresh = first_since(pipeline.brokers, dict.fromkeys(limits, now_ms - KEEPS_UP_MS), ends)
+    behind = [one for one in readings if one.has_members and one.partition in limits]
+    fresh = first_fresh(pipeline.brokers, behind, KEEPS_UP_MS, now_ms=now_ms)
     return [
         one
         if one.loss or (one.has_members and one.committed >= fresh.get(one.partition, 0))
@@ -131,8 +133,7 @@ def _with_lateness(pipeline: Pipeline, readings: list[Reading], *, now_ms: int) 
         for one in readings
         if one.has_members and one.lag > 0 and pipeline.groups[one.group].kind == "consumer"
     }
-    ends = {one.partition: one.end for one in lagging}
-    fresh = first_since(pipeline.brokers, dict.fromkeys(ends, now_ms - LATE_MS), ends)
+    fresh = first_fresh(pipeline.brokers, lagging, LATE_MS, now_ms=now_ms)
     # A single old offset may be a transaction's marker.
     late = {one for one in lagging if one.committed + 1 < fresh.get(one.partition, 0)}
     return [one._replace(is_late=one in late) for one in readings]
@@ -188,8 +189,7 @@ def growing_backlogs(
         one.partition.topic for one in behind if one.recent is not None and one.recent < one.end
     }
     growing = [one for one in behind if one.partition.topic in topics]
-    ends = {one.partition: one.end for one in growing}
-    fresh = first_since(pipeline.brokers, dict.fromkeys(ends, now_ms - UNATTENDED_MS_MAX), ends)
+    fresh = first_fresh(pipeline.brokers, growing, UNATTENDED_MS_MAX, now_ms=now_ms)
     late = {one.group for one in growing if one.committed < fresh.get(one.partition, 0)}
     backlogs: Counter[str] = Counter()
     for one in growing:
@@ -246,13 +246,13 @@ def readings_of(
     starts, ends = known_bounds(brokers, partitions)
     committed = _past_last_markers(brokers, committed, ends)
 
-    late = sorted(
-        {
-            partition
-            for (_, partition), offset in committed.items()
-            if offset < ends.get(partition, 0)
-        }
-    )
+    found = [
+        Reading(group, partition, offset, starts[partition], ends[partition])
+        for (group, partition), offset in committed.items()
+        if partition in starts and partition in ends
+    ]
+    lagging = [one for one in found if one.lag > 0]
+    late = sorted({one.partition for one in lagging})
     kept_ms = {
         partition: int(facts.topic_setting(partition.topic, "retention.ms") or -1)
         for partition in late
@@ -260,22 +260,13 @@ def readings_of(
     }
     near_ms = {key: now_ms - int(NEAR_SHARE * kept) for key, kept in kept_ms.items() if kept > 0}
     recent, safe = both(
-        lambda: first_since(brokers, dict.fromkeys(late, now_ms - FAR_BEHIND_MS), ends),
+        lambda: first_fresh(brokers, lagging, FAR_BEHIND_MS, now_ms=now_ms),
         lambda: first_since(brokers, near_ms, ends),
     )
 
     found = [
-        Reading(
-            group,
-            partition,
-            offset,
-            starts[partition],
-            ends[partition],
-            recent.get(partition),
-            safe.get(partition),
-        )
-        for (group, partition), offset in committed.items()
-        if partition in starts and partition in ends
+        one._replace(recent=recent.get(one.partition), safe=safe.get(one.partition))
+        for one in found
     ]
     finished = {
         one: max(0, one.lag - lag)
@@ -295,6 +286,23 @@ def _past_last_markers(
         (group, name): ends[name] if (name, offset) in finished else offset
         for (group, name), offset in committed.items()
     }
+
+
+def first_fresh(
+    brokers: Brokers, readings: Collection[Reading], age_ms: int, *, now_ms: int
+) -> dict[TopicPartition, int]:
+    """Return the first offset of each partition that has not waited for `age_ms`, or its end.
+
+    The records of a back-fill have old timestamps. So if a group seems late, the leader is asked
+    when they have arrived. Raises ClientError.
+    """
+    ends = {one.partition: one.end for one in readings}
+    fresh = first_since(brokers, dict.fromkeys(ends, now_ms - age_ms), ends)
+    late = {one.partition for one in readings if one.committed < fresh.get(one.partition, 0)}
+    for partition, report in leader_reports(brokers, late).items():
+        if (offset := report.first_arrived_within(age_ms)) is not None:
+            fresh[partition] = min(fresh[partition], offset)
+    return fresh
 
 
 def first_since(
@@ -402,8 +410,8 @@ def _still_since_ms(
             # Ordered workers have named the record that these partitions wait for.
             held = {*queue.holdups, *queue.due_records}
             readings = [one for one in readings if one.partition not in held]
-    ends = {one.partition: one.end for one in readings if one.lag > 0}
-    fresh = first_since(brokers, dict.fromkeys(ends, now_ms - REBALANCING_MS_MIN), ends)
+    lagging = [one for one in readings if one.lag > 0]
+    fresh = first_fresh(brokers, lagging, REBALANCING_MS_MIN, now_ms=now_ms)
     since_ms = math.inf
     for one in readings:
         offset, moved_ms = moves.get((group, one.partition), (one.committed, 0))

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterator
 from typing import Final
+
+from raftlog.base.lateness import LATE_AFTER_S
 
 from ..event import Event
 from ..health import Cause
@@ -55,6 +58,7 @@ def backlog_after_a_weekend(world: World) -> None:
     world.programs.stop(world.programs.running(BILLING))
     with world.trouble(NO_WORKER):
         world.customers.import_orders(1500, age_s=WEEKEND_S)
+        time.sleep(LATE_AFTER_S)  # Despite their timestamps, the orders have only just arrived.
         world.expect_finding(NO_WORKER, saying="1,500 jobs")
         world.programs.start(BILLING, WORKERS)
 

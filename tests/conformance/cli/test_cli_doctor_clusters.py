@@ -23,6 +23,7 @@ from raftlog.ops.doctor.facts import Facts
 from raftlog.ops.doctor.gathering import gather
 from raftlog.ops.doctor.reading import readings_of
 from raftlog.testing import Cluster
+from tests.arrivals import forget_arrivals
 from tests.in_process import run_here
 from tests.waiting import eventually
 
@@ -81,6 +82,7 @@ def test_a_growing_backlog_without_members_is_only_a_note(
     for topic, age_s in {"orders": 600, "retired": 7200, "fresh": -600}.items():
         cli("topics", "create", topic, "-p", "1")
         produce(cli.cluster, topic, {0: 5}, first_ms=int(time.time() - age_s) * 1000)
+    forget_arrivals(cli.cluster)
     for group, topic, position in (
         ("invoices", "orders", "--to-earliest"),
         ("console-consumer-1", "orders", "--to-earliest"),
@@ -113,6 +115,7 @@ def test_metadata_hides_a_backlog_only_in_a_mirror_topic(
     produce(cli.cluster, "orders", {0: 5}, first_ms=int(time.time() - 600) * 1000)
     clusters = ("--from", servers, "--to", servers)
     run_here("mirror", *clusters, "orders", "--as", "copy", "--until-end")
+    forget_arrivals(cli.cluster)
     with Brokers(Session(servers, timeout_s=WAIT_S)) as brokers:
         for group, topic in {"billing": "orders", "copied": "copy"}.items():
             errors = commit_offsets(brokers, group, {TopicPartition(topic, 0): 0}, "AQAA")
@@ -170,6 +173,8 @@ def test_a_group_that_loses_records(cli: CommandLine) -> None:
 
     try:
         consumer.commit(consumer.consume(1, WAIT_S)[0], asynchronous=False)
+        assert found() == {}, "a fresh back-fill has not waited"
+        forget_arrivals(cli.cluster)
         assert found() == {"lag": f"group {group} is 9 records behind in partition {topic}-0"}
         cli("topics", "delete-records", topic, "--offset", "0=4", "--yes")
         assert found() == {
@@ -197,6 +202,8 @@ def test_a_share_group_that_loses_records(cli: CommandLine) -> None:
         pass
     cli("groups", "reset-offsets", group, "--to-offset", "1", "-t", topic, "--execute")
     with ShareMember(cli, group, topic):
+        assert found() == {}, "a fresh back-fill has not waited"
+        forget_arrivals(cli.cluster)
         assert found() == {"lag": f"group {group} is 9 records behind in partition {topic}-0"}
         cli("topics", "delete-records", topic, "--offset", "0=4", "--yes")
         assert found() == {

@@ -35,7 +35,7 @@ from raftlog.clients.admin.acls import Acl
 from raftlog.clients.admin.dead_letter_topics import DeadLetterProblem
 from raftlog.ops.doctor.checks import CHECKS, examine, left_out
 from raftlog.ops.doctor.checks.archive import archive_notes
-from raftlog.ops.doctor.checks.disks import check_space, seconds_until_full
+from raftlog.ops.doctor.checks.disks import seconds_until_full
 from raftlog.ops.doctor.checks.power import power_notes
 from raftlog.ops.doctor.checks.producers import producer_id_notes
 from raftlog.ops.doctor.clocks import clock_reports
@@ -52,13 +52,13 @@ from raftlog.ops.doctor.facts import (
     Queue,
     Quorum,
     Reading,
+    Replica,
     Scrubs,
     SetAside,
     Setting,
     Voter,
 )
-from raftlog.ops.doctor.findings import Finding, Level, listed
-from raftlog.ops.doctor.growth import unlimited_topics
+from raftlog.ops.doctor.findings import Level, listed
 from raftlog.ops.doctor.survey import read_quorum
 from raftlog.pipelines.job_state.evidence import Evidence, JobEvidence
 from raftlog.pipelines.job_state.problems import Cause
@@ -131,6 +131,11 @@ def topic(**values: str) -> dict[str, Setting]:
 
 def reading(committed: int, *, start: int = 0, **more: Any) -> Reading:
     return Reading("billing", TopicPartition("orders", 0), committed, start, 1000, **more)
+
+
+def growing(ends_s: float) -> tuple[Replica]:
+    growth = Growth(HOUR_S, 10 * GIB / HOUR_S, ends_s)
+    return (Replica(TopicPartition("orders", 0), 10 * GIB, (growth,)),)
 
 
 def job(name: str, state: Any = "running", **more: Any) -> JobStatus:
@@ -469,18 +474,8 @@ WRONG: dict[str, tuple[dict[str, Any], list[str]]] = {
                 Directory(1, "north", "/a", None, 100 * GIB, GIB),
                 Directory(1, "north", "/b", None, 100 * GIB, GIB),
                 Directory(2, "south", "/a", None, 100 * GIB, 8 * GIB),
-                Directory(
-                    3, "east", "/a", None, 100 * GIB, 50 * GIB, (Growth(HOUR_S, 10 * GIB / HOUR_S),)
-                ),
-                Directory(
-                    4,
-                    "west",
-                    "/a",
-                    None,
-                    100 * GIB,
-                    50 * GIB,
-                    (Growth(HOUR_S, 10 * GIB / HOUR_S, 4 * HOUR_S),),
-                ),
+                Directory(3, "east", "/a", None, 100 * GIB, 50 * GIB, growing(float("inf"))),
+                Directory(4, "west", "/a", None, 100 * GIB, 50 * GIB, growing(4 * HOUR_S)),
             ]
         },
         [
@@ -1029,53 +1024,6 @@ def test_the_report_on_the_archive_fits_a_string_of_the_protocol() -> None:
     ).format()
     assert len(text.encode()) < 2**15
     assert ArchiveReport.parse(text).problems
-
-
-def test_a_tiered_topic_on_a_full_disk_need_not_lose_records() -> None:
-    full = [Directory(1, "10.0.0.1", "/srv", None, 100 * GIB, GIB, largest="orders")]
-    (finding,) = examine(
-        changed(directories=full, topic_settings={"orders": topic(remote_storage_enable="true")})
-    )
-    assert [fix.command for fix in finding.fixes[1:]] == [
-        "raftlog topics alter orders --config local.retention.ms=3600000"
-    ]
-
-
-def test_a_disk_that_fills_within_a_month_names_the_topics_without_a_limit() -> None:
-    unlimited = {"retention.ms": Setting("-1", "default"), "retention.bytes": Setting("-1")}
-    settings = {
-        "clicks": topic(cleanup_policy="delete") | unlimited,
-        "tiny": topic(cleanup_policy="delete") | unlimited,
-        "table": topic(cleanup_policy="compact") | unlimited,
-        "dlq.jobs": topic(cleanup_policy="delete") | {"retention.ms": Setting("-1", "topic")},
-        "orders": topic(cleanup_policy="delete", retention_ms="604800000"),
-    }
-    sizes = dict.fromkeys(settings, GIB) | {"clicks": 40 * GIB, "tiny": 1000}
-    found = unlimited_topics(sizes.items(), settings.__getitem__)
-
-    def findings(daily_bytes: int) -> list[Finding]:
-        growth = (Growth(7 * 86400, daily_bytes / 86400),)
-        disk = Directory(1, "10.0.0.1", "/srv", None, 100 * GIB, 50 * GIB, growth, unlimited=found)
-        return list(check_space(changed(directories=[disk], topic_settings=settings)))
-
-    assert findings(GIB) == []
-    (finding,) = findings(2 * GIB)
-    assert finding.level is Level.WARNING
-    assert "will be full in 25d" in finding.text
-    assert "topics clicks (40.0 GiB) and dlq.jobs (1.0 GiB) grow without a limit" in finding.meaning
-    assert [fix.command for fix in finding.fixes[1:]] == [
-        "raftlog topics alter clicks --config retention.ms=7d"
-    ]
-
-
-def test_a_compacted_topic_on_a_full_disk_gets_no_advice_that_it_refuses() -> None:
-    full = [Directory(1, "10.0.0.1", "/srv", None, 100 * GIB, GIB, largest="orders")]
-    (finding,) = examine(
-        changed(directories=full, topic_settings={"orders": topic(cleanup_policy="compact")})
-    )
-    assert [fix.command for fix in finding.fixes] == [
-        "raftlog cluster log-dirs --broker 1 --replicas"
-    ]
 
 
 def test_followers_that_cannot_reach_their_leader_are_not_blamed() -> None:

@@ -115,7 +115,7 @@ def test_rebalances_count_only_while_records_wait(
     first_fresh: int,
     since_ms: float,
 ) -> None:
-    monkeypatch.setattr(reading, "first_since", lambda *_: {KEY: first_fresh})
+    monkeypatch.setattr(reading, "first_fresh", lambda *_, **__: {KEY: first_fresh})
     facts = Facts(readings=[Reading("g", KEY, committed=5, start=0, end=9)])
     moves = {("g", KEY): last_move} if last_move else {}
     assert reading._still_since_ms(Mock(), "g", facts, moves, now_ms=10**6) == since_ms
@@ -155,7 +155,7 @@ def test_the_metrics_show_that_a_queue_was_not_examined() -> None:
 def test_a_consumer_that_may_hang_gets_a_note(
     monkeypatch: pytest.MonkeyPatch, fresh: int, recent: int, count: int
 ) -> None:
-    monkeypatch.setattr(reading, "first_since", lambda *_: {KEY: fresh})
+    monkeypatch.setattr(reading, "first_fresh", lambda *_, **__: {KEY: fresh})
     pipeline = Mock(groups={"g": Mock(kind="consumer")})
     one = Reading("g", KEY, committed=5, start=0, end=9, recent=recent)
     facts = Facts(readings=reading._with_lateness(pipeline, [one], now_ms=10**6))

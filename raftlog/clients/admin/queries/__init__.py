@@ -4,6 +4,7 @@ They are not public. Start with topics.py.
 
 topics.py, offsets.py, configs.py, records.py    topics and their contents
 positions.py                                     the log ends of all replicas
+log_reports.py                                   the segments of replicas, and when records arrived
 fetch.py                                         one Fetch to each leader, for all tools
 markers.py                                       the transaction markers at a partition's end
 groups.py, shares.py, transactions.py            groups, share groups and transactions

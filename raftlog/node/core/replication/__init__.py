@@ -5,6 +5,7 @@ follower.py         where a follower truncates its log, and where it fetches nex
 links.py            when a link to another broker is broken, and when a broker is isolated
 disks.py            how long the flushes of a disk take, and when it hangs
 waits.py            how long writes wait for each replica
+arrivals.py         when the records have reached the leader
 early_acks.py       the uncommitted records that were acknowledged with acks=1
 set_aside_rules.py  when a replica must set records aside before it removes them
 fetch_sessions.py   incremental fetch sessions

@@ -38,12 +38,13 @@ from raftlog.base.errors import (
     UnsupportedVersion,
 )
 from raftlog.base.extras import install_command
-from raftlog.base.ids import MACHINE_CONFIG_PREFIX, TopicName
+from raftlog.base.ids import MACHINE_CONFIG_PREFIX, TopicName, TopicPartition
 from raftlog.base.protocol import (
     archive_questions,
     archive_report,
     aside_report,
     health_report,
+    log_report,
     scrub_report,
     work_report,
 )
@@ -95,6 +96,7 @@ from raftlog.node.server.dispatch.forwarding import Forwarding
 LISTED: Final = (RESOURCE_TOPIC, RESOURCE_BROKER, RESOURCE_CLIENT_METRICS, RESOURCE_GROUP)
 
 _OF_LISTENERS: Final = re.compile(r"(^|\.)(ssl|sasl)\.")
+_LOG_REPORT: Final = re.compile(re.escape(log_report.CONFIG_PREFIX) + "(0|[1-9][0-9]{0,9})")
 
 type Outcome = tuple[ErrorCode, str | None]
 DONE: Final[Outcome] = (ErrorCode.none, None)
@@ -116,8 +118,10 @@ class ConfigHandlers:
         ask_archive: Callable[[str], Awaitable[ArchiveAnswer]] | None = None,
         restore_point_step: Callable[[RequestContext, str], Awaitable[list[str]]] | None = None,
         work: Callable[[RequestContext, str], work_report.GroupWork] | None = None,
+        log: Callable[[TopicPartition], log_report.LogReport | None] = lambda _: None,
     ) -> None:
         self._work = work
+        self._log = log
         self._archive = archive
         self._ask_archive = ask_archive
         self._restore_point_step = restore_point_step
@@ -194,6 +198,8 @@ class ConfigHandlers:
                     result["configs"] += description.machines(wanted)
                 if resource.resource_type == RESOURCE_GROUP and work_report.CONFIG_NAME in wanted:
                     result["configs"] += await self._work_reports(context, resource.resource_name)
+                if wanted and resource.resource_type == RESOURCE_TOPIC:
+                    result["configs"] += await self._log_reports(resource.resource_name, wanted)
             except ApiError as error:
                 result |= {"error_code": error.code, "error_message": str(error)}
             results.append(result)
@@ -203,6 +209,14 @@ class ConfigHandlers:
         if self._work is None:
             return []
         return [_report(work_report.CONFIG_NAME, self._work(context, group).format())]
+
+    async def _log_reports(self, topic: TopicName, wanted: set[str]) -> list[dict[str, Any]]:
+        return [
+            _report(name, report.format())
+            async for name in paced(wanted)
+            if (found := _LOG_REPORT.fullmatch(name))
+            if (report := self._log(TopicPartition(topic, int(found[1]))))
+        ]
 
     async def _add_reports(
         self, entries: list[dict[str, Any]], wanted: set[str], archive_texts: dict[str, str]

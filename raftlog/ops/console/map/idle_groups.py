@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from raftlog.base.ids import Offset, TopicPartition
+from raftlog.base.system.clocks import wall_ms
+from raftlog.clients.admin.queries.log_reports import waiting_since_ms
 from raftlog.clients.admin.queries.offsets import LATEST, known_offsets
 from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.doctor.health import work_reports
@@ -13,7 +15,7 @@ from raftlog.pipelines.job_state.backlogs import backlogs_of
 from raftlog.pipelines.job_state.group_verdict import planned_pause_s
 from raftlog.pipelines.job_state.owners import Pipeline
 
-# The timestamp of the next record at each position. It is kept, so each record is fetched once.
+# Since when the next record at each position waits. It is kept, so each record is fetched once.
 type NextTimes = dict[tuple[TopicPartition, Offset], int]
 
 
@@ -58,7 +60,10 @@ def _add_times(
     pending = {(key, offset) for key, offset in missing if offset < ends.get(key, 0)}
     while asked := dict(pending):  # A request has one position of each partition.
         unread = {key: range(offset, ends[key]) for key, offset in asked.items()}
-        for key, backlog in backlogs_of(brokers, unread, leaders).items():
-            if backlog.first_ms is not None:
-                times[key, asked[key]] = backlog.first_ms
+        firsts = {
+            (key, asked[key]): backlog.first_ms
+            for key, backlog in backlogs_of(brokers, unread, leaders).items()
+            if backlog.first_ms is not None
+        }
+        times |= waiting_since_ms(brokers, firsts, now_ms=wall_ms())
         pending -= asked.items()

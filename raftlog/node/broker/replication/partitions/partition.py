@@ -70,6 +70,7 @@ from raftlog.node.core.log.mirrored import place_mirrored
 from raftlog.node.core.log.transactions import Verification
 from raftlog.node.core.metadata.history import NO_ELECTIONS
 from raftlog.node.core.metadata.image import Partition as PartitionImage
+from raftlog.node.core.replication.arrivals import Arrivals
 from raftlog.node.core.replication.early_acks import EarlyAcks
 from raftlog.node.core.replication.follower import FollowerState
 from raftlog.node.core.replication.leader import Brokers, LeaderState, check_leader_epoch
@@ -110,6 +111,7 @@ class Partition:
     """One replica on this broker. Exactly one of `leading` and `following` is set."""
 
     __slots__ = (
+        "_arrival_due_ms",
         "_consumer_waits",
         "_empty_result",
         "_follower_waits",
@@ -118,6 +120,7 @@ class Partition:
         "_write_waits",
         "ack_waits",
         "agreed_epoch",
+        "arrivals",
         "bytes_in",
         "bytes_out",
         "committed_bytes",
@@ -194,6 +197,8 @@ class Partition:
         self.is_being_added = False
         self.is_in_isr = False  # According to the metadata.
         self.early_acks: EarlyAcks | None = None  # None until the first write with acks=1.
+        self.arrivals: Arrivals | None = None  # None until its first append as the leader.
+        self._arrival_due_ms = 0
         self.has_successor = False  # A reassignment is adding other replicas.
         # A reassignment waits until these replicas have flushed. See `unflushed_retained_replicas`.
         self.retained_replicas: frozenset[NodeId] = frozenset()
@@ -397,6 +402,7 @@ class Partition:
             high_watermark=mark,
         )
         self.leading = None
+        self.arrivals = None
         self.log.forget_last_append()
         self.committed_bytes.clear()
         self._leadership_changed(led=False)
@@ -628,6 +634,9 @@ class Partition:
         self.records_in += end_offset - first_offset
         self.bytes_in += size_bytes
         self.committed_bytes.appended(end_offset, size_bytes)
+        if self.arrivals is None or now_ms >= self._arrival_due_ms:
+            self.arrivals = self.arrivals or Arrivals()
+            self._arrival_due_ms = self.arrivals.note(first_offset, now_ms=now_ms)
         if now_ms >= leading.timing_due_ms:
             leading.time_write(
                 end_offset=end_offset,
