@@ -10,6 +10,7 @@ from raftlog.base.text.display import counted
 from raftlog.pipelines.job_state.problems import Level as Level
 
 NAMED_MAX: Final = 3  # More names do not help a reader. JSON has all of them.
+ARGUMENTS_MAX: Final = 200  # Topics in one command, or commands in one finding.
 
 
 @dataclass(frozen=True, slots=True)

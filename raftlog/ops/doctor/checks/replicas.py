@@ -19,11 +19,12 @@ from raftlog.base.text.display import counted
 from raftlog.base.text.shell import shell_command, with_options
 
 from ..facts import Facts, Partition
-from ..findings import NAMED_MAX, Finding, Fix, Level, listed, some, verb
+from ..findings import ARGUMENTS_MAX, Finding, Fix, Level, listed, some, verb
 from .damage import stuck_followers
 from .links import cut_off_followers
 from .nodes import start_or_look
 
+MINIMUM: Final = "min.insync.replicas"
 AUTOMATIC: Final = "auto.leader.rebalance.enable"
 STRAY_SHARE_MAX: Final = 0.1  # Kafka's leader.imbalance.per.broker.percentage.
 UNEVEN_SHARE_MIN: Final = 0.25
@@ -153,11 +154,19 @@ def check_in_sync_minimum(facts: Facts) -> Iterator[Finding]:
                         "alter",
                         *with_options(topics, "--config", f"min.insync.replicas={count}"),
                     ),
-                    "if writes must go on with less safety until then",
+                    "if writes must go on with less safety; when the replicas are back, "
+                    f"undo it with `{_earlier_minimum(facts, topics, wanted)}`",
                 ),
             ),
             tuple(map(str, names)),
         )
+
+
+def _earlier_minimum(facts: Facts, topics: Sequence[str], value: int) -> str:
+    settings = ((facts.topic_settings or {}).get(topic, {}).get(MINIMUM) for topic in topics)
+    is_own = any(each is not None and each.source == "topic" for each in settings)
+    options = ("--config", f"{MINIMUM}={value}") if is_own else ("--unset", MINIMUM)
+    return shell_command("raftlog", "topics", "alter", *with_options(topics, *options))
 
 
 def check_leadership(facts: Facts) -> Iterator[Finding]:
@@ -232,7 +241,7 @@ def check_placement(facts: Facts) -> Iterator[Finding]:
                 ),
                 (
                     Fix(
-                        "raftlog cluster rebalance",
+                        "raftlog cluster rebalance --watch",
                         "when all brokers run again" if known - facts.live else "",
                     ),
                 ),
@@ -346,9 +355,9 @@ def replica_counts(facts: Facts) -> dict[str, int]:
 def arguments(names: Iterable[TopicPartition | str]) -> list[str]:
     """Return topics, or the topics of partitions, as the arguments of a command.
 
-    If there are too many, return a placeholder for the user to replace.
+    If there are too many, the next diagnosis names the others.
     """
     topics = list(
         dict.fromkeys(name.topic if isinstance(name, TopicPartition) else name for name in names)
     )
-    return topics if len(topics) <= NAMED_MAX else ["TOPIC"]
+    return topics[:ARGUMENTS_MAX]

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from raftlog.base.dead_letters import ENABLE
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import (
     AUTO_REPLICATION,
@@ -23,9 +24,9 @@ from raftlog.base.text.shell import KAFKA_START, Word, shell_command, with_optio
 from raftlog.node.core.metadata.configs import UNCHOSEN, names_of
 
 from ..facts import Facts, Setting
-from ..findings import NAMED_MAX, Finding, Fix, Level, listed, some, verb
+from ..findings import Finding, Fix, Level, listed, some, verb
 from .nodes import start_command
-from .replicas import INTERNAL, replica_counts, replicas_wanted
+from .replicas import INTERNAL, arguments, replica_counts, replicas_wanted
 from .versions import is_upgrading
 
 # These settings should be the same on all brokers. Otherwise the result of a request depends on
@@ -80,6 +81,9 @@ TOPIC_SETTINGS: Final = (
     "local.retention.ms",
     "local.retention.bytes",
     "flush.messages",
+    "max.message.bytes",
+    "min.cleanable.dirty.ratio",
+    ENABLE,
     MIRROR_SOURCE_CONFIG,
     MIRROR_STOP_CONFIG,
 )
@@ -133,13 +137,7 @@ def _minimum(topics: list[str], value: int) -> Fix:
 
 
 def for_topics(command: str, topics: list[str], *options: Word) -> str:
-    """Return a command of `raftlog topics`, with a placeholder if there are too many topics."""
-    return shell_command(
-        "raftlog",
-        "topics",
-        command,
-        *with_options(topics if len(topics) <= NAMED_MAX else ["TOPIC"], *options),
-    )
+    return shell_command("raftlog", "topics", command, *with_options(arguments(topics), *options))
 
 
 def check_unclean(facts: Facts) -> Iterator[Finding]:
@@ -162,7 +160,7 @@ def check_unclean(facts: Facts) -> Iterator[Finding]:
                 "min.insync.replicas asks for safety, "
                 "but a replica that is not in sync may still become the leader."
             ),
-            (Fix(for_topics("alter", topics, "--config", "unclean.leader.election.enable=false")),),
+            tuple(_clean_elections(facts, topics)),
             tuple(topics),
         )
 
@@ -185,6 +183,15 @@ def check_state_topics(facts: Facts) -> Iterator[Finding]:
         )
 
 
+def _clean_elections(facts: Facts, topics: list[str]) -> Iterator[Fix]:
+    name = "unclean.leader.election.enable"
+    own = [each for each in topics if (facts.topic_settings or {})[each][name].source == TOPIC]
+    if own:
+        yield Fix(for_topics("alter", own, "--config", f"{name}=false"))
+    if own != topics:
+        yield Fix(f"raftlog configs set broker default {name}=false", "also for new topics")
+
+
 def check_retention(facts: Facts) -> Iterator[Finding]:
     """Report topics that keep more than their retention says."""
     yield from _blocked_by_future(facts)
@@ -197,21 +204,22 @@ def _blocked_by_future(facts: Facts) -> Iterator[Finding]:
         first = names[0]
         offset, timestamp_ms = records[first]
         options = ("--partition", str(first.partition), "--offset", str(offset))
-        limit = "retention.bytes=BYTES"
+        cuts = (f"--offset={name.partition}={records[name][0] + 1}" for name in names)
         yield Finding(
             Level.WARNING,
             f"a timestamp in the future blocks the retention of {some(names, 'partition')}: "
             f"offset {offset} of {first} has the time {iso_time(timestamp_ms)}",
             "Until that time has expired, retention.ms deletes neither its segment nor any later "
-            "one. Correct the producer's clock or unit: timestamps are in milliseconds.",
+            "one, but retention.bytes does. Correct the producer's clock or unit: timestamps are "
+            "in milliseconds.",
             (
                 Fix(
                     shell_command("raftlog", "consume", *options, "--count", "1", names=[topic]),
                     "shows the record",
                 ),
                 Fix(
-                    shell_command("raftlog", "topics", "alter", "--config", limit, names=[topic]),
-                    "deletes the oldest records by size, whatever their times",
+                    for_topics("delete-records", [topic], *cuts),
+                    "once the records before it may go: deletes them, and that one, for good",
                 ),
             ),
             tuple(map(str, names)),
@@ -289,7 +297,10 @@ def check_brokers_agree(facts: Facts) -> Iterator[Finding]:
             continue
         if is_upgrading(facts) and all(each.source == "default" for each in values.values()):
             continue  # Only the releases' defaults differ, and the upgrade ends that.
-        usual, _ = counts.most_common(1)[0]
+        # In a tie, prefer the default. The other value might delete records on all brokers.
+        usual = max(
+            values.values(), key=lambda each: (counts[each.value], each.source == "default")
+        ).value
         odd = {node: setting for node, setting in values.items() if setting.value != usual}
         differing = listed(
             f"{setting.value or 'empty'} on broker {node}" for node, setting in odd.items()
