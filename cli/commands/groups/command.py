@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -21,6 +22,7 @@ from raftlog.clients.admin.groups import STATES, TYPES, GroupAdmin
 from raftlog.clients.admin.queries.groups import SHARE
 from raftlog.clients.admin.queries.names import kafka_names
 from raftlog.clients.admin.queries.partitions import grouped, partitions_text
+from raftlog.clients.admin.retry_topics import topics_of_queue
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
 
@@ -139,7 +141,8 @@ def delete(session: CommandSession, names: GroupArguments, yes: YesOption = Fals
     from raftlog.pipelines.job_state.group_deletion import GuardedGroupAdmin
 
     confirm(f"Delete {', '.join(names)} with all committed offsets?", yes=yes)
-    with connect(GuardedGroupAdmin, session) as admin:
+    with Brokers(session) as brokers:
+        admin = connect(GuardedGroupAdmin, brokers)
         outcomes = [
             Outcome(
                 f"group {name}",
@@ -148,7 +151,20 @@ def delete(session: CommandSession, names: GroupArguments, yes: YesOption = Fals
             )
             for name in names
         ]
+        deleted = [name for name, each in zip(names, outcomes, strict=True) if not each.problem]
+        if deleted and not session.as_json:
+            with suppress(ClientError):  # The groups are deleted anyway.
+                _name_what_is_left(deleted, {key.topic for key in brokers.leaders()})
     return report(session, outcomes, done="deleted")
+
+
+def _name_what_is_left(groups: list[str], topics: set[str]) -> None:
+    for group in groups:
+        if left := topics_of_queue(group, topics):
+            print_text(
+                f"the dead letters and retried jobs of group {group} stay in {', '.join(left)}; "
+                "`raftlog doctor` says how to remove them"
+            )
 
 
 @command(app, "remove-members")

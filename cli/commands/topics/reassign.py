@@ -241,7 +241,7 @@ def show_started(
         of_partition(key_of(move), move, replicas=move.replicas_after, before=move.replicas)
         for move in moves
     ]
-    return report(
+    status = report(
         session,
         [*started, *failures(failed)],
         done="started",
@@ -251,6 +251,9 @@ def show_started(
         ),
         summary={"throttle": throttle_bytes},
     )
+    if throttle_bytes and moves and not session.as_json:
+        print_text("the throttle stays until `raftlog topics reassign --watch` has seen their end")
+    return status
 
 
 def show_status(session: CommandSession, status: PlanStatus) -> int:

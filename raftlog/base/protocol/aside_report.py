@@ -13,6 +13,7 @@ import msgspec
 from raftlog.base.protocol.json_report import BYTES_MAX, JsonReport
 
 CONFIG_NAME: Final = "raftlog.set.aside"
+RESTORED_MAX: Final = 20
 
 
 class Kept(msgspec.Struct, frozen=True):
@@ -56,10 +57,12 @@ class AsideReport(JsonReport, frozen=True):
     left_out: int = 0
     strays: tuple[StrayLog, ...] = ()
     cut_tails: tuple[CutTail, ...] = ()
+    restored: tuple[StrayLog, ...] = ()  # Their records are in a topic again.
 
     def format(self) -> str:
         """Return the JSON. The lists are halved until it fits, or until they have one item."""
         report = self
+        # The restored ones matter least, so the first halving drops them.
         while len(text := msgspec.json.encode(report)) > BYTES_MAX:
             kept = report.kept[: (len(report.kept) + 1) // 2]
             waiting = report.waiting[: (len(report.waiting) + 1) // 2]

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from raftlog.base.dead_letters import (
     BY_DEFAULT,
     ENABLE,
     KEEP_LETTERS,
+    NEW_TOPIC_CONFIGS,
     TOPIC_NAME,
     default_dead_letter_topic,
 )
@@ -47,8 +49,9 @@ def dead_letter_problem(
         reason = f"topic {topic} can't take dead letters: {why}"
         return DeadLetterProblem(reason, shell_command("raftlog", *words))
 
-    def topics(verb: str, config: str) -> list[str]:
-        return ["topics", verb, *map(str, with_options([topic], "--config", config))]
+    def topics(verb: str, configs: Mapping[str, str]) -> list[str]:
+        options = (word for pair in configs.items() for word in ("--config", "=".join(pair)))
+        return ["topics", verb, *map(str, with_options([topic], *options))]
 
     if not has_dead_letters(brokers):
         needed = f"share.version={SHARE_VERSION_MIN}"
@@ -60,7 +63,10 @@ def dead_letter_problem(
     prefix = settings.get(PREFIX, "")
     if not topic.startswith(prefix):
         rename = ("configs", "set", "group", group, f"{TOPIC_NAME}={prefix}{topic}")
-        return problem(f"its name must begin with {prefix!r}", *rename)
+        wrong = problem(f"its name must begin with {prefix!r}", *rename)
+        # The topic with the right name may be missing, too. It must be ready before the change.
+        first = dead_letter_problem(brokers, prefix + topic, group=group)
+        return wrong._replace(command=f"{first.command} && {wrong.command}") if first else wrong
 
     try:
         configs = config_values(brokers, Resource(TOPIC, topic), [ENABLE, "cleanup.policy"])
@@ -70,11 +76,16 @@ def dead_letter_problem(
             is_default and settings.get(BY_DEFAULT) == "true"
         ):
             return None
-        missing = problem("it does not exist", *topics("create", f"{ENABLE}=true"))
+        missing = problem("it does not exist", *topics("create", NEW_TOPIC_CONFIGS))
         return missing._replace(is_missing=True)
+    changes: dict[str, str] = {}
+    reasons = []
     if configs.get(ENABLE) != "true":
-        return problem(f"{ENABLE} is false", *topics("alter", f"{ENABLE}=true"))
+        changes[ENABLE] = "true"
+        reasons.append(f"{ENABLE} is false")
     if "compact" in configs.get("cleanup.policy", ""):
-        why = "it is compacted, so it refuses letters without a key, and keeps one for each key"
-        return problem(why, *topics("alter", "cleanup.policy=delete"))
-    return None
+        changes["cleanup.policy"] = "delete"
+        reasons.append(
+            "it is compacted, so it refuses letters without a key, and keeps one for each key"
+        )
+    return problem("; ".join(reasons), *topics("alter", changes)) if changes else None

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from raftlog.base.dead_letters import default_dead_letter_topic
 from raftlog.base.ids import (
     DUE_MARK,
     GROUP_CHARACTERS_MAX,
@@ -29,6 +30,14 @@ def is_later_topic(group: str, topic: str) -> bool:
     """True for the topics in which a group keeps its delayed jobs, waiting or due."""
     prefix = retry_prefix(group)
     return topic.startswith((prefix + WAITING_MARK, prefix + DUE_MARK))
+
+
+def topics_of_queue(group: str, topics: Iterable[str]) -> list[str]:
+    """Return those of the topics that have the dead letters and the retried jobs of a group."""
+    letters = default_dead_letter_topic(group)
+    return sorted(
+        each for each in topics if each == letters or each.startswith(retry_prefix(group))
+    )
 
 
 def left_jobs_warning(deleted: Iterable[str], remaining: Iterable[str]) -> str | None:

@@ -15,6 +15,7 @@ Facts from a running cluster
     reading.py          the lag and the rebalances of groups
     bad_batches.py      the malformed batches at which groups stand
     queues.py           the dead letters of share groups, and jobs without a worker
+    leftovers.py        what is left of queues whose groups were deleted
     growth.py           how fast the partitions grow
     segments.py         where the segments end on disks that lack room
     health.py           faults of disks, and leaders that followers can't reach

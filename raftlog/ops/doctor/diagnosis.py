@@ -29,6 +29,12 @@ from .checks.clients import (
 from .checks.damage import repair_notes, scrub_notes
 from .checks.erasure import erasure_notes
 from .checks.jobs import job_notes, unknown_job_notes, unknown_jobs
+from .checks.leftovers import (
+    deleted_queue_notes,
+    lowered_minimum_notes,
+    restored_notes,
+    throttle_notes,
+)
 from .checks.power import power_notes
 from .checks.producers import producer_id_notes
 from .checks.queues import (
@@ -63,6 +69,10 @@ NOTES: Final = (
     ("queues", long_job_notes),
     ("queues", late_queue_notes),
     ("jobs", unreported_notes),
+    ("set-aside", restored_notes),
+    ("placement", throttle_notes),
+    ("in-sync-minimum", lowered_minimum_notes),
+    ("queues", deleted_queue_notes),
 )
 # The checks of jobs and queues use these parts of the facts too, if they are known.
 SUPPORTING_PARTS: Final = ("broker_settings", "topic_settings", "health", "groups")

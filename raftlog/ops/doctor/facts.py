@@ -192,6 +192,7 @@ class Reading(NamedTuple):
     recent: int | None = None
     safe: int | None = None
     finished: int = 0
+    oldest_ms: int = 0  # The age of the partition's first record, if retention is near.
     has_members: bool = True
     advised_bytes: int | None = None  # A larger `retention.bytes`, if the present one is near.
     # For a sink or a query that passes deletes on: the time since it last had all records.
@@ -249,6 +250,15 @@ class Queue:
     ordered_ms: int = 0  # The age of their oldest due record.
     subscribed: Collection[str] = ()  # The topics that the members of a share group read.
     work: Sequence[GroupWork] = ()  # By the brokers that report it.
+
+
+class DeletedQueue(NamedTuple):
+    """What is left of a queue whose group was deleted. `configs` are the names of its own ones."""
+
+    group: str
+    topics: Sequence[str]
+    position_group: str | None
+    configs: Sequence[str]
 
 
 class OpenTransaction(NamedTuple):
@@ -347,6 +357,7 @@ class Facts:
     captured: Mapping[str, CapturedTopic] = field(default_factory=dict)
     groups: Mapping[str, Role] = field(default_factory=dict)
     queues: Sequence[Queue] | None = None
+    deleted_queues: Sequence[DeletedQueue] | None = None
     damages: Sequence[Damage] | None = None
     scrubs: Scrubs | None = None
     notes: list[str] = field(default_factory=list)  # How much of a node's files was read.

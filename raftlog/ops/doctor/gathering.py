@@ -60,6 +60,7 @@ from .bad_batches import bad_batches_of
 from .checks.clients import OPEN_MS_MAX
 from .checks.disk_fixes import MARGIN
 from .checks.leaderless import SHARED_DISK
+from .checks.leftovers import MOVE_NOTES
 from .checks.queues import WINDOW_CAP
 from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
@@ -80,6 +81,7 @@ from .facts import (
 from .growth import future_records, growth_of_replicas, unlimited_topics
 from .health import health_report, health_reports
 from .job_description import permitted_gaps, permitted_jobs
+from .leftovers import deleted_queues_of
 from .queues import ordered_queues_of, queues_of
 from .reading import (
     active_groups,
@@ -229,7 +231,7 @@ def partitions_of(look: Look) -> list[Partition]:
 
 def broker_settings_of(look: Look) -> dict[int, dict[str, Setting]]:
     """Return the settings of the answering brokers. Also sets `is_raftlog` and `machines`."""
-    names = (*SHARED_SETTINGS, *OTHER_SETTINGS)
+    names = (*SHARED_SETTINGS, *OTHER_SETTINGS, *MOVE_NOTES)
     found = in_parallel(
         lambda node: settings_of(
             describe_configs(look.brokers, Resource(BROKER, str(node)), names)
@@ -431,6 +433,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
         *queues_of(look.pipeline, look.facts, now_ms=wall_ms()),
         *ordered_queues_of(look.pipeline, look.facts, now_ms=wall_ms()),
     ],
+    "deleted_queues": lambda look: deleted_queues_of(look.pipeline, look.facts),
     "groups": groups_of,
     "readings": lambda look: all_readings(
         look.pipeline, look.readings, look.facts, now_ms=wall_ms()
@@ -451,7 +454,7 @@ STAGES: Final = (
     ),
     (
         ("clock_reports", "future_records", "directories", "scrubs", "schema_acls"),
-        ("archives", "failed_stores", "queues"),
+        ("archives", "failed_stores", "queues", "deleted_queues"),
         ("jobs", "readings", "beyond_end"),
     ),
     (

@@ -49,6 +49,7 @@ from raftlog.pipelines.job_state.sources import size_limits
 
 from .checks.clients import FAR_BEHIND_MS, LATE_MS, REBALANCES_MIN, REBALANCING_MS_MIN
 from .facts import Clock, Facts, Reading
+from .growth import OLDEST
 
 type _GroupPartition = tuple[str, TopicPartition]
 
@@ -264,8 +265,19 @@ def readings_of(
         lambda: first_since(brokers, near_ms, ends),
     )
 
+    near = {one.partition for one in lagging if one.committed < safe.get(one.partition, 0)}
+    firsts = list_offsets(brokers, dict.fromkeys(near, OLDEST), retry_s=0) if near else {}
+    ages_ms = {
+        key: now_ms - at.timestamp_ms
+        for key, at in firsts.items()
+        if isinstance(at, OffsetAt) and at.offset >= 0
+    }
     found = [
-        one._replace(recent=recent.get(one.partition), safe=safe.get(one.partition))
+        one._replace(
+            recent=recent.get(one.partition),
+            safe=safe.get(one.partition),
+            oldest_ms=ages_ms.get(one.partition, 0),
+        )
         for one in found
     ]
     finished = {

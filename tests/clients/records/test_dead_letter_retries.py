@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import shlex
 import threading
-import time
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -163,22 +162,6 @@ def test_deleted_letters_are_reported_only_if_they_were_open(queue: Queue) -> No
     assert queue.findings() == [f"group {name} has lost up to 2 dead letters in dlq.{name}"]
     queue.apply_fix("dismiss", "--yes")
     assert queue.findings() == []
-
-
-@pytest.mark.parametrize("servers", ["raftlog"], indirect=True)
-def test_a_full_window_is_reported_with_its_fix(queue: Queue) -> None:
-    name = queue.name
-    window = "share.partition.max.record.locks"
-    backoff = {"share.release.backoff.mode": "fixed", "share.release.backoff.ms": 60_000}
-    queue.admin.alter_configs("group", name, configs={window: 100, **backoff})
-    queue.admin.produce(name, ["bad"] * 100)
-    queue.take(name, 100, "release")
-    queue.admin.produce(name, ["good"])
-    finding = f"the waiting jobs of group {name} may hold up its new jobs"
-    eventually(lambda: finding in queue.findings())
-    queue.apply_fix(window)
-    assert queue.take(name, 1, "accept")[0].value == b"good"
-    assert finding not in queue.findings()
 
 
 def test_groups_and_topics_share_a_dead_letter_topic(queue: Queue) -> None:
@@ -381,18 +364,6 @@ def test_a_topic_that_takes_no_letters_is_named(queue: Queue, configs: Any, why:
     assert finding in said
     queue.run(*said.partition("to fix it: raftlog ")[2].split())
     eventually(lambda: not queue.findings())
-
-
-@pytest.mark.long
-def test_an_old_backlog_without_a_worker_is_reported(queue: Queue) -> None:
-    name = queue.name
-    queue.admin.produce(name, ["done"])
-    queue.take(name, 1, "accept")
-    queue.admin.produce(name, [Record("late", timestamp_ms=int(time.time() - 600) * 1000)])
-    assert queue.findings() == [f"group {name} has no worker for 1 job in {name}"]
-    queue.take(name, 1, "accept")
-    queue.admin.produce(name, ["fresh"])
-    assert queue.findings() == []
 
 
 @pytest.mark.long

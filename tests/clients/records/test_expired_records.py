@@ -159,18 +159,6 @@ def test_a_copy_may_have_what_has_expired_in_its_original(
     run_here("-b", servers, "produce", f"{original}-{days}", "-J", stdin=line, status=status)
 
 
-def test_doctor_names_a_timestamp_that_blocks_retention(admin: Admin, servers: str) -> None:
-    limit = {"message.timestamp.after.max.ms": 2**62}
-    admin.create_topic("ahead", partitions=1, configs=limit)
-    admin.create_topic("kept", partitions=1, configs=limit | {"retention.ms": -1})
-    for topic in ("ahead", "kept"):
-        admin.produce(topic, ["now", aged(-3650)])
-    (finding,) = (each for each in admin.diagnose() if "future" in each.text)
-    assert "offset 1 of ahead-0" in finding.text
-    shown, _ = run_here("-b", servers, *finding.fixes[0].command.split()[1:])
-    assert shown.split() == ["1"]
-
-
 def test_jobs_warn_of_expired_records(admin: Admin, servers: str) -> None:
     admin.create_topic("events", partitions=1, configs={"retention.ms": -1})
     admin.create_topic("results", partitions=1)

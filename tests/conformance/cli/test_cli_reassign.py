@@ -69,10 +69,8 @@ def test_cancel_a_throttled_move(cli: CommandLine, tmp_path: Path) -> None:
         produce(cli.cluster, topic, {0: 4000}, size=1000)
     plan = tmp_path / "plan.json"
     plan.write_text(json.dumps({"partitions": [{"topic": topic, "partition": 0, "replicas": [2]}]}))
-    assert (
-        cli("topics", "reassign", "--plan", str(plan), "--execute", "--throttle", "1000")
-        == f"moving {topic}-0 from 1 to 2\n"
-    )
+    started = cli("topics", "reassign", "--plan", str(plan), "--execute", "--throttle", "1000")
+    assert started.startswith(f"moving {topic}-0 from 1 to 2\nthe throttle stays until")
     assert cli.json("topics", "reassign", topic) == [
         {"topic": topic, "partition": 0, "replicas": [2], "adding": [2], "removing": [1]}
     ]

@@ -12,10 +12,7 @@ import pytest
 
 from raftlog import Admin
 from raftlog.base.errors import ErrorCode
-from raftlog.base.protocol.health_report import GrowingBacklog, HealthReport
 from raftlog.ops.doctor.bad_batches import SMALL_FETCH
-from raftlog.ops.doctor.checks.health import check_compaction_backlogs
-from raftlog.ops.doctor.facts import Facts
 from raftlog.testing import Cluster
 from raftlog.types import Finding
 from tests.in_process import run_here
@@ -122,19 +119,6 @@ def test_doctor_accepts_the_gaps_of_compaction(cluster: Cluster) -> None:
         eventually(lambda: len(list(admin.consume("gaps"))) == 1)
         admin.reset_offsets("gaps", to=0, partitions="gaps")
     assert bad_batch_findings(cluster, "gaps") == []
-
-
-def test_the_advice_for_a_growing_backlog_is_accepted(cluster: Cluster) -> None:
-    cluster.create_topic("dirty", partitions=1, replicas=1)
-    backlog = GrowingBacklog(
-        size_bytes=2, grown_bytes=1, duration_ms=1, partitions=("dirty-0",), is_throttled=True
-    )
-    facts = Facts(health={1: HealthReport(compaction_backlog=backlog)})
-    (finding,) = check_compaction_backlogs(facts)
-    for fix in finding.fixes:
-        run_here(*shlex.split(fix.command)[1:], "-b", cluster.bootstrap_servers)
-    output, _ = run_here("topics", "describe", "dirty", "-b", cluster.bootstrap_servers)
-    assert "min.cleanable.dirty.ratio" in output
 
 
 def test_stored_linked_lz4_blocks_are_read_and_compacted(cluster: Cluster) -> None:

@@ -94,20 +94,6 @@ def test_a_table_beyond_repair_is_filled_again(cluster: Cluster, admin: Admin, f
     assert "orders is read by key by job lake" in " ".join(warning.split())
 
 
-def test_a_table_with_a_damaged_file_is_filled_again(
-    cluster: Cluster, admin: Admin, file: Path
-) -> None:
-    cluster.create_topic("stock", partitions=1)
-    admin.produce("stock", ['{"n": 1}'])
-    table = file.with_name("stock")
-    reload(file, '[stock]\nsink = "stock"\ndelta = "stock"\ninterval = 1')
-    eventually(lambda: numbers_in(table) == [1])
-    min(table.glob("_delta_log/*.json")).write_text("{damaged\n")
-    failure = run_here("jobs", "restart", "stock", status=1)[0]
-    assert "job stock is running" in follow(failure, "refill")
-    assert numbers_in(table) == [1]
-
-
 def test_a_pattern_fills_only_the_broken_table_again(
     cluster: Cluster, admin: Admin, file: Path
 ) -> None:

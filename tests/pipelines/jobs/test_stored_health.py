@@ -114,19 +114,6 @@ def test_a_group_outlives_its_records_unless_it_is_a_throwaway(site: Site) -> No
     assert lost.text == "group billing has lost 8 records of partition orders-0"
 
 
-@pytest.mark.parametrize(
-    "advice", [("reset-offsets",), ("delete-offsets", "-y"), ("delete ", "-y")]
-)
-def test_each_advice_ends_the_loss_of_a_group(site: Site, advice: tuple[str, ...]) -> None:
-    for topic in ("orders", "refunds"):
-        site.fill(topic, age_s=12 * HOUR_S)
-        site.commit("nightly", topic, 2)
-    assert site.findings() == []
-    site.delete_before("orders", 3)
-    site.follow(*site.findings(), *advice)
-    assert site.findings() == []
-
-
 def test_readers_are_warned_before_the_size_limit(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -45,6 +45,7 @@ from .configs import (
 THROTTLE_DEFAULT: Final = 10 * 2**20  # Bytes per second on each broker.
 SIDES: Final = ("leader", "follower")
 ALL_REPLICAS: Final = "*"
+NOTE_TAG: Final = "set by raftlog for a move, version 1"
 NOTE_CHARACTERS_MAX: Final = 30_000  # The value of a config has 32,767 at most.
 # A broker that is unreachable for this long is treated as stopped, and its throttle is skipped.
 ENDED_S: Final = 2.0
@@ -62,7 +63,7 @@ def list_name(side: str) -> str:
     return f"{side}.replication.throttled.replicas"
 
 
-class Note(msgspec.Struct, tag_field="note", tag="set by raftlog for a move, version 1"):
+class Note(msgspec.Struct, tag_field="note", tag=NOTE_TAG):
     """What moves have set for one side of one broker.
 
     `rate` is None if the operator has set the rate. `partitions` is None if they are unknown.

@@ -31,6 +31,7 @@ Start with CHECKS below, which names every check and the facts that it needs.
     erasure.py        what captures will delete from their topics, and what remains there
     schemas.py        the permissions of the schema registry
     clocks.py         clocks that differ
+    leftovers.py      notes on what commands and advice have left behind
     versions.py       notes on the versions that the brokers run
     archive_first.py  suggests a restore before any fix that gives up data
 """

@@ -13,8 +13,8 @@ from raftlog.clients.admin.queries.partitions import partitions_text
 from raftlog.pipelines.job_state.margins import NIGHTLY_PAUSE_MS_MAX
 from raftlog.pipelines.job_state.positions import DELETE_RETENTION_MS_DEFAULT, Reason, is_near
 
-from ..facts import Facts, Reading
-from ..findings import Finding, Fix, Level, listed, some, verb
+from ..facts import Facts, OpenTransaction, Reading
+from ..findings import ARGUMENTS_MAX, Finding, Fix, Level, listed, some, verb
 from .erasure import postpone
 from .queues import due_ages_s, groups_with_known_trend
 
@@ -139,6 +139,17 @@ def raise_size(topic: str, size_bytes: int) -> Fix:
     )
 
 
+def keep_longer(topic: str, *cluster: str, kept_ms: int, age_ms: int) -> Fix:
+    """Return a retention that is twice the present one, or twice the age of the oldest record."""
+    longer_ms = 2 * kept_ms * max(-(-age_ms // max(kept_ms, 1)), 1)
+    options = with_options([topic], "--config", f"retention.ms={longer_ms}", *cluster)
+    return Fix(
+        shell_command("raftlog", "topics", "alter", *options),
+        f"from now on, keeps records for {duration_text(longer_ms / 1000)} instead of "
+        f"{duration_text(kept_ms / 1000)}",
+    )
+
+
 def reset_command(readings: Sequence[Reading], *options: str) -> str:
     """Return the command that resets these partitions of one group."""
     texts = partitions_text([one.partition for one in readings]).split()
@@ -166,21 +177,15 @@ def _loss_finding(
     """Return the finding for some partitions of one group."""
     group = readings[0].group
     names = sorted(reading.partition for reading in readings)
-    by_time = [
-        one.partition
-        for one in readings
-        if one.committed < (one.safe or 0) or not one.advised_bytes
-    ]
-    topic = min(by_time or names).topic
-    kept_ms = int(facts.topic_setting(topic, "retention.ms") or -1)
+    by_time = [one for one in readings if one.committed < (one.safe or 0) or not one.advised_bytes]
+    ages_ms = grouped((one.partition.topic, one.oldest_ms) for one in by_time)
     advised = sorted(
         (one.partition.topic, one.advised_bytes) for one in readings if one.advised_bytes
     )
     fixes = [raise_size(name, largest) for name, largest in dict(advised).items()]
-    if kept_ms > 0 and by_time:
-        options = with_options([topic], "--config", f"retention.ms={2 * kept_ms}")
-        alter = shell_command("raftlog", "topics", "alter", *options)
-        fixes.append(Fix(alter, "keeps records for twice as long"))
+    for topic, of_topic in ages_ms.items():
+        if (kept_ms := int(facts.topic_setting(topic, "retention.ms") or -1)) > 0:
+            fixes.append(keep_longer(topic, kept_ms=kept_ms, age_ms=max(of_topic)))
     captured = {one.partition.topic for one in readings if one.cut_ms or one.is_compaction_near}
     fixes += postpone(facts, captured)
     if readings[0].has_members:
@@ -316,27 +321,20 @@ def check_rebalances(facts: Facts) -> Iterator[Finding]:
             )
 
 
+def _abort(hanging: OpenTransaction) -> Fix:
+    topic, _, number = hanging.name.rpartition("-")
+    options = ("--topic", f"{topic}:{number}", "--start-offset", hanging.start_offset)
+    return Fix(
+        shell_command("raftlog", "transactions", "abort", *options),
+        "gives up its records, and lets the consumers read on",
+    )
+
+
 def check_transactions(facts: Facts) -> Iterator[Finding]:
     """Report hanging transactions, and those that have been open for a long time."""
     hanging = sorted(one for one in facts.transactions or () if not one.is_known)
     if hanging:
-        names = [one.name for one in hanging]
-        topic, _, number = names[0].rpartition("-")
-        abort = shell_command(
-            "raftlog",
-            "transactions",
-            "abort",
-            "--topic",
-            f"{topic}:{number}",
-            "--start-offset",
-            hanging[0].start_offset,
-        )
-        fix = Fix(abort, "lets them read on")
-        others = (
-            (Fix("raftlog transactions find-hanging", "lists all of them"),)
-            if len(names) > 1
-            else ()
-        )
+        names = list(dict.fromkeys(one.name for one in hanging))
         yield Finding(
             Level.PROBLEM,
             f"{some(names, 'partition')} {verb(len(names), 'has', 'have')} a hanging transaction",
@@ -344,7 +342,7 @@ def check_transactions(facts: Facts) -> Iterator[Finding]:
                 "No coordinator knows it, so it stays open. "
                 "Consumers with isolation.level=read_committed can't read past it."
             ),
-            (fix, *others),
+            tuple(map(_abort, hanging[:ARGUMENTS_MAX])),
             tuple(names),
         )
     for one in sorted(facts.transactions or ()):

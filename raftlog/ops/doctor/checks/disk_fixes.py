@@ -13,17 +13,10 @@ from typing import Final, NamedTuple
 
 from raftlog.base.config.topic import keeps_every_key
 from raftlog.base.grouping import grouped
-from raftlog.base.ids import (
-    BROKERS_TOPICS,
-    CAPTURE_TOPIC_PREFIX,
-    GAPS_TOPIC_PREFIX,
-    JOB_TOPIC_PREFIX,
-    RETRY_TOPIC_PREFIX,
-    SCHEMAS_TOPIC,
-    TopicPartition,
-)
+from raftlog.base.ids import RETRY_TOPIC_PREFIX, TopicPartition
 from raftlog.base.protocol.health_limits import LOW_BYTES, LOW_SHARE
 from raftlog.base.protocol.log_report import Chunk
+from raftlog.base.state_topics import state_of
 from raftlog.base.text.display import counted, duration_text, printable, size_text
 from raftlog.base.text.shell import shell_command, with_options
 
@@ -40,7 +33,6 @@ HEADROOM: Final = 2
 LARGE_SHARE: Final = 1 / 4  # Of the largest topic. Smaller ones lose records only if they must.
 NAMED_SHARE_MIN: Final = 0.1  # Of the used space.
 SEGMENTS_PER_LIMIT: Final = 8  # A partition exceeds its limit by up to one segment.
-OWN_PREFIXES: Final = (JOB_TOPIC_PREFIX, GAPS_TOPIC_PREFIX, CAPTURE_TOPIC_PREFIX)
 
 
 class _Cut(NamedTuple):
@@ -89,7 +81,7 @@ def wanted_bytes(facts: Facts, disk: Disk) -> int:
 
 
 def _is_internal(topic: str) -> bool:
-    return topic in BROKERS_TOPICS or topic == SCHEMAS_TOPIC or topic.startswith(OWN_PREFIXES)
+    return state_of(topic) is not None
 
 
 def can_shrink(facts: Facts, topic: str) -> bool:
@@ -119,8 +111,8 @@ def users_text(facts: Facts, disk: Disk) -> str:
         if topics and sum(sizes[topic] for topic in topics) >= NAMED_SHARE_MIN * used_bytes:
             named = listed((f"{topic} ({size_text(sizes[topic])})" for topic in topics), noun)
             sentences.append(
-                f"Only compaction makes the {named} smaller, because "
-                f"{verb(len(topics), 'it holds', 'they hold')} current values."
+                f"The {named} {verb(len(topics), 'holds', 'hold')} current values, "
+                "so only the brokers can remove outdated records there."
             )
     other_bytes = used_bytes - sum(sizes.values())
     if other_bytes > used_bytes / 2:

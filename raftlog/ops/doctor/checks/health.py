@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from raftlog.base.text.display import counted, duration_text, size_text
 from raftlog.base.text.shell import shell_command, with_options
 
 from ..facts import Facts
 from ..findings import Finding, Fix, Level, listed
+
+DIRTY_RATIO: Final = "min.cleanable.dirty.ratio"
+LAZY_RATIO: Final = 0.8
 
 
 def check_cleaners(facts: Facts) -> Iterator[Finding]:
@@ -38,13 +42,10 @@ def check_compaction_backlogs(facts: Facts) -> Iterator[Finding]:
             command = shell_command("raftlog", "configs", "set", "broker", "default", unlimited)
             fixes.append(Fix(command, "removes the limit on the cleaner's disk traffic"))
         topic, _, _ = backlog.partitions[0].rpartition("-")
-        options = with_options([topic], "--config", "min.cleanable.dirty.ratio=0.8")
-        fixes.append(
-            Fix(
-                shell_command("raftlog", "topics", "alter", *options),
-                "needs less work for each record, and more room on the disk",
-            )
-        )
+        options = with_options([topic], "--config", f"{DIRTY_RATIO}={LAZY_RATIO}")
+        if float(facts.topic_setting(topic, DIRTY_RATIO) or 0) < LAZY_RATIO:
+            when = "needs less work for each record, and more room on the disk"
+            fixes.append(Fix(shell_command("raftlog", "topics", "alter", *options), when))
         yield Finding(
             Level.WARNING,
             (

@@ -32,7 +32,7 @@ from raftlog.pipelines.job_state.reports import LIVE_STATES, JobStatus
 
 from ..facts import Facts
 from ..findings import Fix
-from .clients import raise_size, retire
+from .clients import keep_longer, raise_size, retire
 from .erasure import postpone
 from .failure_fixes import failure_fixes
 from .gap_fixes import gap_fixes
@@ -320,21 +320,16 @@ def _retention_fixes(facts: Facts, job: JobStatus) -> Iterator[Fix]:
         for topic in topics & facts.captured.keys()
         if not has_retention(facts.captured[topic].configs)
     }
+    age_ms = int(1000 * (job.lag_s or 0))
     yield from postpone(facts, captured)
     for topic in sorted(topics - captured):
         if (kept_ms := int(facts.topic_setting(topic, "retention.ms") or -1)) > 0:
-            yield _keep_longer(topic, kept_ms)
+            yield keep_longer(topic, kept_ms=kept_ms, age_ms=age_ms)
     sources = {link.source for link in job.links}
     for topic, kept_ms in job.run.retentions_ms:
         # A report has the names of variables in place of their values.
         if topic in sources and job.origin and "${" not in job.origin:
-            yield _keep_longer(topic, kept_ms, "-b", job.origin)
-
-
-def _keep_longer(topic: str, kept_ms: int, *cluster: str) -> Fix:
-    options = with_options([topic], "--config", f"retention.ms={2 * kept_ms}", *cluster)
-    alter = shell_command("raftlog", "topics", "alter", *options)
-    return Fix(alter, "keeps records for twice as long")
+            yield keep_longer(topic, "-b", job.origin, kept_ms=kept_ms, age_ms=age_ms)
 
 
 def _retirement(facts: Facts, job: JobStatus) -> Iterator[Fix]:

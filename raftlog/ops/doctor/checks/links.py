@@ -69,6 +69,9 @@ def check_unreachable_leaders(facts: Facts) -> Iterator[Finding]:
         describe = shell_command(
             "raftlog", "configs", "get", "broker", leader, "advertised.listeners"
         )
+        broker = (facts.brokers or {}).get(leader)
+        if broker is not None and broker.silence is not None:  # It can't be asked from here either.
+            describe = "raftlog cluster brokers"
         restart = Fix(
             start_fix(facts, leader).command,
             f"only if you have changed that address: stop node {leader} first",

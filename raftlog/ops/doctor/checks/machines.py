@@ -24,7 +24,7 @@ def check_machines(facts: Facts) -> Iterator[Finding]:
     count = facts.machine_count(facts.live)
     for machine, partitions in doubled.items():
         names = [partition.name for partition in partitions]
-        fix = Fix("raftlog cluster rebalance")
+        fix = Fix("raftlog cluster rebalance --watch")
         too_many = [
             partition.name
             for partition in partitions
@@ -91,7 +91,7 @@ def _unnamed_disks(facts: Facts) -> Iterator[Finding]:
                 ),
                 (
                     Fix(
-                        "raftlog cluster rebalance",
+                        "raftlog cluster rebalance --watch",
                         "after you have restarted them with the same broker.machine",
                     ),
                 ),

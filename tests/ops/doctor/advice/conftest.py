@@ -5,7 +5,11 @@ from contextlib import ExitStack
 
 import pytest
 
+from tests.pipelines.jobs.capture.fixtures import database, server, template_of, version
+
 from .stage import Stage
+
+__all__ = ["database", "server", "template_of", "version"]
 
 
 @pytest.fixture

@@ -8,13 +8,14 @@ from typing import NamedTuple
 from raftlog import Admin
 from raftlog.base.errors import RaftlogError
 from raftlog.base.ids import BROKERS_TOPICS, JOB_TOPIC_PREFIX
+from raftlog.base.state_topics import state_of
 from raftlog.testing import Cluster
 
 
 class Holdings(NamedTuple):
     # By a name such as `records orders` or `offsets billing`. These sets may only grow.
     items: dict[str, set[object]]
-    configs: dict[tuple[object, str], str | None]  # By their owner and name.
+    configs: dict[tuple[tuple[int, str], str], str]  # By their owner and name.
 
     def lost_in(self, later: Holdings) -> set[str]:
         return {
@@ -24,8 +25,15 @@ class Holdings(NamedTuple):
         }
 
     def configs_changed_in(self, later: Holdings) -> set[str]:
-        keys = self.configs.keys() | later.configs.keys()
-        return {key[1] for key in keys if self.configs.get(key) != later.configs.get(key)}
+        """A new topic may have any configs, and those of a deleted one go with it."""
+        topics = {name.removeprefix("records ") for name in self.items.keys() ^ later.items.keys()}
+        return {
+            name
+            for owner, name in self.configs.keys() | later.configs.keys()
+            if self.configs.get((owner, name)) != later.configs.get((owner, name))
+            if owner[1] not in topics and state_of(owner[1]) is None
+            if not name.startswith("first.leader.epoch.")  # The controller notes deleted topics.
+        }
 
 
 def holdings_of(cluster: Cluster, admin: Admin) -> Holdings:

@@ -8,10 +8,13 @@ import re
 import shlex
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from datetime import datetime
 from fnmatch import fnmatchcase
+from itertools import chain, repeat
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -26,6 +29,7 @@ from raftlog.base.ids import TopicPartition
 from raftlog.base.system import file_systems
 from raftlog.base.system.clocks import wall_ms
 from raftlog.clients.admin.queries.groups import commit_offsets
+from raftlog.clients.children.processes import raftlog_command, start_process, stop_processes
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.session import Session
 from raftlog.node.server import run as node_process
@@ -42,9 +46,10 @@ from .holdings import Holdings, holdings_of
 MIB = 1 << 20
 LARGE_DISK_BYTES = 1 << 50
 # Other programs would look at this machine or change it, so a row must leave them out.
-PROGRAMS = ("rm ", "chmod ", "ls ", "df ", "python ", "psql ")
-LOOKING = re.compile(r"^raftlog (doctor|jobs$|jobs describe|jobs verify)| --watch")
-PLACEHOLDER = re.compile(r"\b(BYTES|DIR|FILE|HOST|NAME|NODE|PORT|TIME|TOPIC)\b")
+PROGRAMS = ("rm ", "chmod ", "ls ", "df ", "python ", "psql ", "printf ")
+LOOKING = re.compile(r"^raftlog (doctor|jobs$|jobs describe|jobs verify)|groups describe .*--watch")
+KIT_FACTORS = ("default.replication.factor", "offsets.topic.replication.factor")
+PLACEHOLDER = re.compile(r"\b(BYTES|DIR|FILE|HOST|NAME|NODE|PORT|TIME)\b")
 
 
 class Advice(NamedTuple):
@@ -110,10 +115,13 @@ class Stage:
         *,
         voters: int = 3,
         of_nodes: Mapping[int, Mapping[str, Any]] = {},
+        start_time: datetime | None = None,
     ) -> None:
         self.patch.setattr(nodes, "VOTERS_MAX", voters)
-        self.cluster = Cluster(count, settings)
-        self._settings = {node: dict(of_nodes.get(node, {})) for node in self.cluster.node_ids}
+        self.cluster = Cluster(count, settings, start_time=start_time)
+        self._settings = {
+            node: {**settings, **of_nodes.get(node, {})} for node in self.cluster.node_ids
+        }
         self.exits.enter_context(self.cluster)
         self.patch.setenv("KAFKA_BOOTSTRAP_SERVERS", self.cluster.bootstrap_servers)
         self.admin = self.exits.enter_context(Admin(timeout_s=WAIT_S))
@@ -149,7 +157,8 @@ class Stage:
         if not overrides["log.dirs"].startswith(self.cluster.directory):  # Another cluster.
             return self._load(overrides=overrides)
         own = {name: str(value) for name, value in self._settings[node].items()}
-        settings = {**overrides, "log.dirs": str(self.home(node) / "data"), **own}
+        settings = {name: value for name, value in overrides.items() if name not in KIT_FACTORS}
+        settings |= {"log.dirs": str(self.home(node) / "data"), **own}
         self.home(node).mkdir(exist_ok=True)
         self.file(node).unlink(missing_ok=True)
         write_properties(self.file(node), settings, heading="")
@@ -193,6 +202,13 @@ class Stage:
         assert "Traceback" not in errors
         return output + errors
 
+    def spawn(self, *words: str) -> subprocess.Popen[bytes]:
+        """Start a command that runs until the end of the row."""
+        log = Path(self.cluster.directory, "commands.log")
+        process = start_process(raftlog_command(*words, f"--timeout={WAIT_S}"), log)
+        self.exits.callback(stop_processes, [process])
+        return process
+
     # --- the operator ---
 
     def findings(self, *arguments: str) -> list[Advice]:
@@ -219,7 +235,7 @@ class Stage:
             assert own, f"no {self.codes} says {saying!r}: {found}"
             return own, found
 
-        return eventually(look, ignoring=AssertionError)
+        return _patiently(look)
 
     def remember(self) -> None:
         """Note what the cluster holds, before a fault hides some of it."""
@@ -276,21 +292,36 @@ class Stage:
                 assert is_same or each.code in others, f"it is new after {commands}: {each}"
             return True
 
-        eventually(is_cured, ignoring=AssertionError)
+        _patiently(is_cured)
         later = eventually(lambda: holdings_of(self.cluster, self.admin), ignoring=Exception)
         lost = held.lost_in(later)
         assert not _unmatched(lost, loses), f"{commands} have also cost {lost}"
-        untold = {name for name in held.configs_changed_in(later) if name not in " ".join(commands)}
-        is_deleted = any(name not in later.items for name in lost)  # Its configs go with it.
-        assert is_deleted or not _unmatched(untold, sets), f"{commands} have changed {untold}"
+        told = " ".join([*commands, self.output])
+        untold = {name for name in held.configs_changed_in(later) if name not in told}
+        assert not _unmatched(untold, sets), f"{commands} have changed {untold}"
         return own
+
+    def follow_note(self, saying: str, *, loses: Collection[str] = ()) -> None:
+        """Run the commands of the note with these words, and check that it is gone."""
+
+        def notes() -> list[str]:
+            return [each for each in self.run("doctor", status=None).splitlines() if saying in each]
+
+        (note,) = eventually(notes)
+        held = holdings_of(self.cluster, self.admin)
+        for command in re.findall(r"`(raftlog .*?)`", note):
+            self.paste(command)
+        eventually(lambda: not notes())
+        assert not _unmatched(held.lost_in(holdings_of(self.cluster, self.admin)), loses)
 
     def paste(self, command: str, fill: Mapping[str, object] = {}) -> str:
         """Run a printed command. Only its placeholders are replaced."""
         command = PLACEHOLDER.sub(lambda found: str(fill[found[0]]), command)
-        if os.environ.get("ADVICE_LOG"):  # TEMPORARY
-            with open(os.environ["ADVICE_LOG"], "a") as log:  # TEMPORARY
-                print(os.environ["PYTEST_CURRENT_TEST"], command, file=log)  # TEMPORARY
+        if " && raftlog " in command:
+            return "".join(map(self.paste, command.split(" && ")))
+        if command.startswith("raftlog jobs run "):
+            self.spawn(*shlex.split(command)[1:])
+            return ""
         if command.startswith("raftlog ") and " | " not in command:
             # A command that shows a problem has another status.
             status = None if LOOKING.search(command) else 0
@@ -300,6 +331,17 @@ class Stage:
         return subprocess.check_output(
             command, shell=True, text=True, env=os.environ | {"PATH": path}
         )
+
+
+def _patiently[Found](check: Callable[[], Found]) -> Found:
+    """Repeat a check until it passes. A diagnosis takes CPU time, so the pauses grow fast."""
+    pauses_s = chain((0, 0.2, 0.5, 1, 2), repeat(3))
+
+    def after_a_pause() -> Found:
+        time.sleep(next(pauses_s))
+        return check()
+
+    return eventually(after_a_pause, ignoring=AssertionError)
 
 
 def _press_ctrl_c(_: float) -> None:

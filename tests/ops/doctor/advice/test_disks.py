@@ -61,6 +61,7 @@ def make_room(stage: Stage, *losing: str) -> str:
 
 @row("disk-space")
 @pytest.mark.parametrize("time_ms", [None, 1, 2**42], ids=["today", "back-fill", "future"])
+@pytest.mark.soak_except("back-fill")
 def test_one_topic_has_filled_the_disk(stage: Stage, time_ms: int | None) -> None:
     stage.start(1, {"log.message.timestamp.after.max.ms": 2**62})
     stage.run("topics", "create", "events", "-p", "2", *SMALL_SEGMENTS)
@@ -85,7 +86,7 @@ def test_several_topics_lose_the_same_share_and_tables_and_letters_stay(stage: S
         stage.run("topics", "create", topic, "-p", "1", *SMALL_SEGMENTS, *config)
         write(stage, topic, [QUARTER] * 24)
     fill(stage)
-    assert "the compacted topic table (6.0 MiB)" in make_room(stage, "a", "b")
+    assert "The compacted topic table (6.0 MiB)" in make_room(stage, "a", "b")
     assert all(12 <= len(stage.offsets(topic)) < 24 for topic in "ab")
 
 
@@ -101,6 +102,7 @@ def test_each_partition_has_only_one_segment(stage: Stage) -> None:
 
 @row("disk-space")
 @pytest.mark.parametrize("is_shared", [True, False], ids=["one disk", "three equal disks"])
+@pytest.mark.soak_except("three equal disks")
 def test_three_brokers_are_full(stage: Stage, is_shared: bool) -> None:
     stage.start(3)
     stage.run("topics", "create", "events", "-p", "2", *SMALL_SEGMENTS)
@@ -135,14 +137,14 @@ def test_a_tiered_topic_loses_nothing(stage: Stage, tmp_path: Path) -> None:
 
 @row("disk-space")
 def test_no_records_are_deleted_if_that_would_not_help(stage: Stage) -> None:
-    stage.start()
+    stage.start(1, {"offset.metadata.max.bytes": 30_000})
     stage.topic("events")
-    for number in range(300):
-        stage.commit(f"group-{number % 3}", "events", 1, os.urandom(2000).hex())
+    for number in range(40):
+        stage.commit(f"group-{number % 3}", "events", 1, os.urandom(15_000).hex())
     disk = stage.add_disk(stage.home(1), 4 * MIB)
     disk.other_bytes = disk.free_bytes - 1000
     (advice,) = stage.follow(FULL, then=lambda: setattr(disk, "total_bytes", 1 << 40))
-    assert "the internal topic __consumer_offsets (1." in advice.text
+    assert "The internal topic __consumer_offsets (1." in advice.text
     assert "Files other than the partitions take 2." in advice.text
     assert "Enlarge the disk" in advice.text
 

@@ -42,7 +42,14 @@ from raftlog.base.ids import (
     TopicPartition,
     format_uuid,
 )
-from raftlog.base.protocol.aside_report import AsideReport, CutTail, Kept, StrayLog, Waiting
+from raftlog.base.protocol.aside_report import (
+    RESTORED_MAX,
+    AsideReport,
+    CutTail,
+    Kept,
+    StrayLog,
+    Waiting,
+)
 from raftlog.base.system.files import absolute_path
 from raftlog.base.text.shell import shell_command
 from raftlog.node.broker.replication.partitions.hosted import HostedPartitions
@@ -160,13 +167,14 @@ class SetAside(OccasionalWork):
         return entries
 
     def report(self) -> AsideReport:
-        """Return the unrestored entries, the replicas that wait for room, and the stray logs."""
+        """Return the entries, the replicas that wait for room, and the stray logs."""
         kept = []
+        restored = []
         strays = list(self._strays.report())
         for path, info, is_done in self.entries():
             if is_done:
-                continue
-            if self._is_topic_deleted(info):
+                restored.append(StrayLog(path, info.size_bytes))
+            elif self._is_topic_deleted(info):
                 strays.append(StrayLog(path, info.size_bytes))
             else:
                 kept.append(Kept(path, info.topic, info.partition, info.size_bytes, info.reason))
@@ -175,6 +183,7 @@ class SetAside(OccasionalWork):
             tuple(Waiting(*name, error) for name, error in self.waiting.items()),
             strays=tuple(strays),
             cut_tails=tuple(self._cut_tails()),
+            restored=tuple(restored[:RESTORED_MAX]),
         )
 
     def _is_topic_deleted(self, info: SetAsideInfo) -> bool:
