@@ -43,6 +43,7 @@ from raftlog.pipelines.job_state.reports import Run, with_variable_names
 from raftlog.pipelines.jobs.runtime.job_file import Job
 from raftlog.pipelines.jobs.runtime.redaction import Redaction, without_strings
 from raftlog.testing import Cluster
+from tests.arrivals import forget_arrivals
 from tests.browser import CHROMIUM, QUIET, needs_chromium
 from tests.in_process import run_here
 from tests.pipelines.jobs.test_stored_health import SETTINGS, Site
@@ -195,6 +196,7 @@ def test_workers_that_run_each_night_are_no_problem(site: Site) -> None:
 
 def test_a_nightly_consumer_shows_what_waits(site: Site, browser: TestClient) -> None:
     site.fill("invoices", age_s=7200)
+    forget_arrivals(site.cluster)
     site.commit("accounting", "invoices", 2, "")
     browser.app.state.accounts.owner.cluster.forget()  # type: ignore[attr-defined]
     page = browser.get("/pipeline?search=invoices").text

@@ -189,7 +189,8 @@ def _clean_elections(facts: Facts, topics: list[str]) -> Iterator[Fix]:
     if own:
         yield Fix(for_topics("alter", own, "--config", f"{name}=false"))
     if own != topics:
-        yield Fix(f"raftlog configs set broker default {name}=false", "also for new topics")
+        command = shell_command("raftlog", "configs", "set", "broker", "default", f"{name}=false")
+        yield Fix(command, "also for new topics")
 
 
 def check_retention(facts: Facts) -> Iterator[Finding]:
