@@ -237,7 +237,8 @@ def _travelled_ms(records: Buffer) -> int:
 
 def date_new_records(node: Node, clock: AdvancedClock) -> None:
     """Make a broker shift new records to `clock`, because clients use the machine's clock."""
-    assert node.broker is not None
+    if node.broker is None:
+        return
     replicas = node.broker.replicas
     admit = replicas.admit
     replicas.admit = lambda partition, records: admit(  # type: ignore[method-assign, assignment, misc]

@@ -241,7 +241,8 @@ SHARE_KEYS: Final[Mapping[str, GroupKey]] = {
             default=False,
             doc=(
                 "Whether the dead-letter topic gets the records themselves, or only headers that "
-                "say where they are. For dlq.GROUP, the default is group.share.dead.letters.enable."
+                "say where they are. If the group names no topic, the default is "
+                "group.share.dead.letters.enable."
             ),
         ),
     )
@@ -312,15 +313,16 @@ def dead_letter_defaults(
 ) -> dict[str, str]:
     """Return the defaults that depend on the group's name.
 
-    There are none if the group has chosen another topic than its default one.
+    There are none if the group has chosen another topic than its default one. A group that names
+    any topic also decides whether its letters have copies.
     """
     if not settings.group_share_dead_letters_enable:
         return {}
     prefix = settings.errors_deadletterqueue_topic_name_prefix
     topic = default_dead_letter_topic(group, prefix=prefix)
-    if overrides.get(TOPIC_NAME, topic).strip() != topic:
-        return {}
-    return {TOPIC_NAME: topic, LETTER_COPIES: "true"}
+    if TOPIC_NAME not in overrides:
+        return {TOPIC_NAME: topic, LETTER_COPIES: "true"}
+    return {TOPIC_NAME: topic} if overrides[TOPIC_NAME].strip() == topic else {}
 
 
 def check_group_config(overrides: Mapping[str, str], settings: Settings) -> None:

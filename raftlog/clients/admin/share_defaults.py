@@ -6,6 +6,7 @@ All functions raise ClientError.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from raftlog.base.codes import ApiKey
@@ -16,9 +17,9 @@ from raftlog.base.dead_letters import (
     default_dead_letter_topic,
 )
 from raftlog.clients.connection.brokers import Brokers
-from raftlog.clients.connection.errors import Unreachable
+from raftlog.clients.connection.errors import ClientError, NotAuthorized, Unreachable
 
-from .dead_letter_topics import has_dead_letters
+from .dead_letter_topics import dead_letter_problem, has_dead_letters
 from .queries.configs import (
     GROUP,
     RESOURCE_TYPES,
@@ -54,6 +55,10 @@ def prepare_new_group(brokers: Brokers, group: str) -> None:
     topic = default_dead_letter_topic(group)
     if error := create_if_missing(brokers, topic, partitions=1, configs=NEW_TOPIC_CONFIGS):
         raise error
+    with suppress(NotAuthorized):  # The check needs the right to see the brokers' settings.
+        problem = dead_letter_problem(brokers, topic, group=group)
+        if problem is not None and not problem.is_missing:
+            raise ClientError(f"{problem.reason}. Run `{problem.command}`, and set {TOPIC_NAME}")
     copies = {LETTER_COPIES: "true"} if LETTER_COPIES in defaults else {}
     _set(brokers, group, {TOPIC_NAME: topic, **copies})
 

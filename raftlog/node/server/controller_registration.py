@@ -112,7 +112,7 @@ class Registrar:
             "its replicas are offline. Add `broker` again, or move them to the other brokers with "
             "`%s`",
             node_id,
-            shell_command("raftlog", "cluster", "decommission", node_id),
+            shell_command("raftlog", "cluster", "decommission", node_id, "--only-empty"),
         )
 
     async def _register_if_changed(self) -> None:

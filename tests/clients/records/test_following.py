@@ -257,6 +257,12 @@ def test_a_new_share_group_is_made_safe_on_a_cluster_with_kafkas_defaults(admin:
     }
 
 
+def test_a_new_share_group_gets_no_topic_that_would_refuse_its_letters(admin: Admin) -> None:
+    admin.create_topics(["t", "dlq.g"])
+    with pytest.warns(RuntimeWarning, match="dlq.g can't take dead letters"):
+        list(admin.consume("t", share_group="g", count=0))
+
+
 def test_a_redelivery_keeps_the_schemas_but_another_record_at_its_offset_does_not() -> None:
     forget = mock.Mock()
     decode = Decoder(mock.Mock(), ["t"], lambda _: set(), warn=None, forget=forget)

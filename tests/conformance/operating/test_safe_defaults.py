@@ -7,12 +7,15 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
-from aiokafka import AIOKafkaConsumer
+from aiokafka import AIOKafkaConsumer, TopicPartition
 from confluent_kafka import AcknowledgeType, Producer, ShareConsumer
 
 from raftlog import Admin, NotFound, Refused
+from raftlog.base.config.kafka_defaults import KAFKA_BEHAVIOUR
+from raftlog.base.dead_letters import LETTER_COPIES, TOPIC_NAME
 from raftlog.testing import Cluster
 from tests.in_process import run_here
+from tests.pipelines.jobs.mirror.mirror_helpers import Pair
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.usefixtures("built_in_defaults")
@@ -74,11 +77,73 @@ def test_letters_wait_while_a_topic_of_the_default_name_refuses_them(admin):
     assert [letter.value for letter in letters] == [b"precious"]
 
 
+def test_only_a_group_that_names_no_topic_gets_copies_by_default(admin):
+    admin.alter_configs("group", "chosen", configs={TOPIC_NAME: "dlq.chosen"})
+    for group, copies in ("chosen", "false"), ("other", "true"):
+        assert admin.describe_configs("group", group)[LETTER_COPIES].value == copies
+
+
+def test_a_mirror_gives_a_queue_the_safe_defaults_that_its_target_lacks(admin):
+    admin.create_topic("jobs")
+    admin.produce("jobs", ["done"])
+    run_here("consume", "jobs", "--share-group", "billing", "-n", "1", "-b", admin.servers)
+    with Cluster(1, KAFKA_BEHAVIOUR) as cluster, Admin(cluster.bootstrap_servers) as target:
+        pair = Pair(admin.servers, cluster.bootstrap_servers)
+        pair.copy("*", "--groups")
+        pair.command("promote")
+        configs = target.describe_configs("group", "billing").values()
+    own = {each.value for each in configs if each.source == "group"}
+    assert own == {"earliest", "read_committed", "dlq.billing", "true"}
+
+
+async def values(consumer, count):
+    return [int((await asyncio.wait_for(consumer.getone(), 60)).value) for _ in range(count)]
+
+
+def create_again(admin, numbers, *, size_bytes=0):
+    """These calls block a consumer's event loop, as a slow handler does."""
+    admin.delete_topic("events")
+    admin.create_topic("events", partitions=1)
+    for number in numbers:
+        admin.produce("events", [str(number).ljust(size_bytes)])
+
+
+def test_aiokafka_with_a_backlog_reads_all_of_a_topic_that_is_created_again(admin):
+    async def main():
+        admin.create_topic("events")
+        create_again(admin, range(30), size_bytes=300_000)
+        options = {"bootstrap_servers": admin.servers, "auto_offset_reset": "earliest"}
+        async with AIOKafkaConsumer("events", **options) as consumer:
+            await values(consumer, 10)
+            create_again(admin, range(100, 130), size_bytes=300_000)
+            while (first := (await values(consumer, 1))[0]) < 100:
+                pass
+            assert [first, *await values(consumer, 29)] == list(range(100, 130))
+
+    asyncio.run(main())
+
+
+def test_aiokafka_may_seek_to_the_end_of_a_topic_that_is_created_again(admin):
+    async def main():
+        admin.create_topic("events")
+        create_again(admin, range(5))
+        partition = TopicPartition("events", 0)
+        async with AIOKafkaConsumer(bootstrap_servers=admin.servers) as consumer:
+            consumer.assign([partition])
+            consumer.seek(partition, 0)
+            await values(consumer, 5)
+            consumer.pause(partition)
+            create_again(admin, range(100, 105))
+            await consumer.seek_to_end(partition)
+            consumer.resume(partition)
+            admin.produce("events", ["200"])
+            assert await values(consumer, 1) == [200]
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("reset", ["earliest", "latest"])
 def test_aiokafka_without_a_group_reads_all_of_a_topic_that_is_created_again(admin, reset):
-    async def values(consumer, count):
-        return [int((await asyncio.wait_for(consumer.getone(), 60)).value) for _ in range(count)]
-
     async def main():
         admin.create_topic("events", partitions=1)
         options = {"bootstrap_servers": admin.servers, "auto_offset_reset": reset}
@@ -86,10 +151,7 @@ def test_aiokafka_without_a_group_reads_all_of_a_topic_that_is_created_again(adm
             await consumer.position(*consumer.assignment())
             admin.produce("events", map(str, range(5)))
             assert await values(consumer, 5) == list(range(5))
-            # These calls block the consumer's event loop, as a slow handler does.
-            admin.delete_topic("events")
-            admin.create_topic("events", partitions=1)
-            admin.produce("events", map(str, range(100, 120)))
+            create_again(admin, range(100, 120))
             assert await values(consumer, 20) == list(range(100, 120))
             assert list((await consumer.end_offsets(consumer.assignment())).values()) == [20]
 

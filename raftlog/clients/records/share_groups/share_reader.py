@@ -176,8 +176,8 @@ class ShareReader:
                 # A member needs no right to see or change configs, and raftlog's defaults are safe.
                 if not (isinstance(error, NotAuthorized) and is_raftlog(brokers)):
                     self._events.warn(
-                        f"group {self._group} may skip existing records, and keeps no dead "
-                        f"letters, because it can't be set up: {error}"
+                        f"group {self._group} can't be set up, so it may skip existing records or "
+                        f"drop those that it gives up: {error}"
                     )
 
     def _next(self, quiet_s_max: float, count_max: int | None) -> Delivery | None:

@@ -26,6 +26,7 @@ from raftlog.node.broker.replication.partitions.read_types import (
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.core.replication.fetch_sessions import FINAL_EPOCH, INITIAL_EPOCH, NO_SESSION
 from raftlog.node.network.connection import RequestContext, Response
+from raftlog.node.server.apis.recreated_topics import ReadPositions
 
 VERSION_MIN: Final = RACKS_FROM
 BODY_BYTES_MAX: Final = 1024  # A connection keeps a copy of its last fetch, also while it is idle.
@@ -119,11 +120,16 @@ class LastFetch:
         target = FetchTarget(
             topic, index, offset, size_bytes_max, leader_epoch, last_fetched_epoch, log_start_offset
         )
+        positions: ReadPositions | None = context.connection.read_positions
+        if positions is not None and positions.is_stale(target, replicas.image):
+            return None
         fetched = replicas.fetch_range(
             self._limits, target, self._session_id, epoch, context.connection
         )
         if fetched is None:
             return None
+        if positions is not None:
+            positions.note([(target, fetched)], replicas.image)
         _, high_watermark, last_stable_offset, log_start_offset, records, _, _, _, _, aborted = (
             fetched
         )

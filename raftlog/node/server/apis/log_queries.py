@@ -127,12 +127,10 @@ class LogQueryHandlers:
         version = context.api_version
         timestamp_ms = item.timestamp
         positions: ReadPositions | None = context.connection.read_positions
-        if (
-            timestamp_ms == LATEST_TIMESTAMP_MS
-            and positions is not None
-            and positions.is_restarting(*partition)
-        ):
-            timestamp_ms = EARLIEST_TIMESTAMP_MS
+        if positions is not None:
+            positions.note_lookup(*partition, self._replicas.image)
+            if timestamp_ms == LATEST_TIMESTAMP_MS and positions.is_restarting(*partition):
+                timestamp_ms = EARLIEST_TIMESTAMP_MS
         if timestamp_ms < 0:
             since = SPECIAL_TIMESTAMPS.get(timestamp_ms)
             if since is None or version < since:

@@ -8,10 +8,13 @@ The consumer then asks where to continue. The answer is the start, also if it as
 for a group (see node/core/coordinators/groups/new_partitions.py).
 
 This works only if the same broker leads the new partition, and the connection has stayed open.
+A consumer that has asked for the new topic's offsets, or has long left the partition, has an
+offset of its own choice, which is never refused.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
@@ -21,6 +24,7 @@ from raftlog.node.broker.replication.partitions.read_types import Fetched, Fetch
 from raftlog.node.core.metadata.image import MetadataImage
 
 PARTITIONS_MAX: Final = 200  # For each connection, so that it needs little memory.
+POSITION_S_MAX: Final = 300  # Kafka's max.poll.interval.ms: a consumer is never busy for longer.
 OUT_OF_RANGE: Final[Offset] = -1
 
 type _Key = tuple[TopicName | TopicId, int]
@@ -32,6 +36,7 @@ class _Position(NamedTuple):
     topic_id: TopicId
     first: Offset
     last: Offset
+    noted_s: float
 
 
 class ReadPositions:
@@ -46,13 +51,16 @@ class ReadPositions:
     def checked(self, targets: Sequence[FetchTarget], image: MetadataImage) -> list[FetchTarget]:
         """Return the targets, with an invalid offset in each one that is from a deleted topic."""
         return [
-            target._replace(fetch_offset=OUT_OF_RANGE) if self._is_stale(target, image) else target
+            target._replace(fetch_offset=OUT_OF_RANGE) if self.is_stale(target, image) else target
             for target in targets
         ]
 
-    def _is_stale(self, target: FetchTarget, image: MetadataImage) -> bool:
+    def is_stale(self, target: FetchTarget, image: MetadataImage) -> bool:
+        """True if the fetch offset is the consumer's place in a deleted topic of this name."""
         position = self._positions.get((target.topic, target.partition))
         if position is None or _id_of(target, image) in (position.topic_id, None):
+            return False
+        if _now_s() - position.noted_s > POSITION_S_MAX:
             return False
         return max(1, position.first) <= target.fetch_offset <= position.last
 
@@ -75,7 +83,15 @@ class ReadPositions:
         topic_id = _id_of(target, image)
         has_room = len(self._positions) + len(self._restarting) < PARTITIONS_MAX
         if topic_id is not None and (has_room or key in self._positions):
-            self._positions[key] = _Position(topic_id, target.fetch_offset, fetched.high_watermark)
+            self._positions[key] = _Position(
+                topic_id, target.fetch_offset, fetched.high_watermark, _now_s()
+            )
+
+    def note_lookup(self, topic: TopicName, partition: int, image: MetadataImage) -> None:
+        """Forget the place in a deleted topic, because the consumer asks for the new one's."""
+        position = self._positions.get((topic, partition))
+        if position is not None and image.topic_by_id(position.topic_id) is None:
+            del self._positions[topic, partition]
 
     def is_restarting(self, topic: TopicName, partition: int) -> bool:
         """True if the consumer has lost its offset in this way, and has not fetched since."""
@@ -90,3 +106,7 @@ def _is_sent_back(target: FetchTarget, fetched: Fetched) -> bool:
 def _id_of(target: FetchTarget, image: MetadataImage) -> TopicId | None:
     topic = image.topics.get(str(target.topic))
     return None if topic is None else topic.topic_id
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()

@@ -62,8 +62,11 @@ def _only_votes(facts: Facts, node: int, start: str, partition_count: int) -> Fi
     fixes = [_restart(node, start, "if it should be a broker, set process.roles=broker,controller")]
     replicas_max = max((len(each.replicas) for each in facts.partitions or ()), default=0)
     if facts.machine_count(facts.live) >= replicas_max:
-        command = shell_command("raftlog", "cluster", "decommission", node)
-        fixes.append(Fix(command, "if it should stay a controller: moves its replicas away"))
+        if partition_count:
+            command = shell_command("raftlog", "cluster", "decommission", node, "--only-empty")
+            fixes.append(Fix(command, "if it should stay a controller: moves its replicas away"))
+        command = shell_command("raftlog", "cluster", "unregister", node)
+        fixes.append(Fix(command, "if it should stay a controller, once it has no replicas"))
     return Finding(
         Level.PROBLEM if partition_count else Level.WARNING,
         f"node {node} runs as a controller, but not as a broker",

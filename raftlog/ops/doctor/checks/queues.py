@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-from raftlog.base.dead_letters import KEEP_LETTERS, TOPIC_NAME
+from raftlog.base.dead_letters import KEEP_LETTERS, LETTER_COPIES, TOPIC_NAME
 from raftlog.base.ids import TopicPartition, is_waiting_topic
 from raftlog.base.lateness import GROWING_S, Delay
 from raftlog.base.protocol.health_report import QueueReport
@@ -44,11 +44,22 @@ def check_dead_letter_topics(facts: Facts) -> Iterator[Finding]:
                 f"group {queue.group} has dead letters that can't be written yet",
                 f"The broker keeps trying: {printable(errors[0])}. "
                 "If many letters wait, their partition delivers no new jobs.",
+                *_share_colliding_topic(facts, queue),
                 Fix(_groups("describe", queue), "shows what is left"),
             )
 
         if queue.configs.get(TOPIC_NAME) and (loss := _jobs_without_letters(facts, queue)):
             yield loss
+
+
+def _share_colliding_topic(facts: Facts, queue: Queue) -> Iterator[Fix]:
+    """Yield the fix for a missing topic whose name differs from another only in `.` and `_`."""
+    wanted = queue.configs.get(TOPIC_NAME, "")
+    for topic in {partition.name.topic for partition in facts.partitions or ()} - {wanted}:
+        if topic.replace(".", "_") == wanted.replace(".", "_"):
+            names = [queue.group, f"{TOPIC_NAME}={topic}", f"{LETTER_COPIES}=true"]
+            command = shell_command("raftlog", "configs", "set", "group", names=names)
+            yield Fix(command, f"lets it share {topic}, with which the name {wanted} collides")
 
 
 def dead_letter_notes(facts: Facts) -> Iterator[str]:

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from raftlog.base.dead_letters import LETTER_COPIES, TOPIC_NAME
 from raftlog.base.ids import GroupId, Offset, TopicPartition
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.queries.configs import (
@@ -33,6 +34,7 @@ from raftlog.clients.admin.queries.groups import (
 )
 from raftlog.clients.admin.queries.offsets import EARLIEST, LATEST, known_offsets
 from raftlog.clients.admin.queries.shares import ShareOffset, set_share_offsets, share_offsets
+from raftlog.clients.admin.share_defaults import SAFE_READING
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError, NotAuthorized
 from raftlog.clients.records.dead_letters.names import POSITION_GROUP_SUFFIX
@@ -216,8 +218,9 @@ def _copy_settings(
     for name in is_shared:
         resource = Resource(GROUP, name)
         try:
-            old = or_raise(present[name])
-            new = or_raise(wanted[name]) | (old if is_shared[name] else {})
+            old = or_raise(present[name]).own
+            needed = _needed(or_raise(wanted[name]), or_raise(present[name]))
+            new = needed | (old if is_shared[name] else {})
             changes = [
                 Change(key, SET if key in new else DELETE, new.get(key))
                 for key in sorted(old | new)
@@ -232,16 +235,43 @@ def _copy_settings(
             yield f"settings of the group {name} are not copied: {why}", error
 
 
+class _Settings(NamedTuple):
+    """The configs that a group has set itself, and the defaults of its others."""
+
+    own: dict[str, str]
+    defaults: dict[str, str]
+
+
+def _needed(source: _Settings, target: _Settings) -> dict[str, str]:
+    """Return the source's own configs, and those of its safe defaults that the target lacks."""
+    safe = {**SAFE_READING, LETTER_COPIES: "true"}
+    if source.defaults.get(TOPIC_NAME):
+        safe[TOPIC_NAME] = source.defaults[TOPIC_NAME]
+    lacking = {
+        key: value
+        for key, value in safe.items()
+        if source.defaults.get(key) == value
+        and (target.own.get(key) == value or target.defaults.get(key, value) != value)
+    }
+    return lacking | source.own
+
+
 def _settings(
     brokers: Brokers, names: Collection[GroupId]
-) -> dict[GroupId, dict[str, str] | ClientError]:
-    """Return the configs that each group has set itself. Raises ClientError."""
+) -> dict[GroupId, _Settings | ClientError]:
+    """Return the configs of each group. Raises ClientError."""
+
+    def settings_in(configs: list[Any]) -> _Settings:
+        settings = _Settings({}, {})
+        for each in configs:
+            is_own = SOURCES.get(each.config_source) == GROUP
+            (settings.own if is_own else settings.defaults)[each.name] = each.value
+        return settings
+
     resources = [Resource(GROUP, name) for name in names]
     found = describe_several(brokers, resources, with_synonyms=False) if names else {}
     return {
-        resource.name: configs
-        if isinstance(configs, ClientError)
-        else {each.name: each.value for each in configs if SOURCES.get(each.config_source) == GROUP}
+        resource.name: configs if isinstance(configs, ClientError) else settings_in(configs)
         for resource, configs in found.items()
     }
 

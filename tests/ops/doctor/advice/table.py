@@ -71,7 +71,6 @@ NO_COMMAND: Final = {
     "keys-split": "follow the manual",
     "not-copied": "follow the manual",
     "dead-letters-missing": "follow the manual",
-    "dead-letters-wait": "wait until the broker can write",
     "rows-discarded": "change the trigger",
     "slot-large": "end the transaction, or let the capture catch up",
     "unknown-problem": "use the later release",

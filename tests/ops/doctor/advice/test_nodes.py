@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.ops.doctor.checks import nodes
+from raftlog.ops.local.files.node_files import read_properties
 from tests.waiting import eventually
 
 from .stage import Stage
@@ -43,6 +44,23 @@ def test_a_broker_without_partitions_is_down(stage: Stage, without: str) -> None
     stage.start(2, voters=1)
     stage.cluster.stop(2)
     stage.follow(without=[without], fill={"FILE": stage.file(2)})
+
+
+@row("brokers")
+@pytest.mark.parametrize(
+    "without", [["decommission", "unregister"], ["start"]], ids=["back", "stays"]
+)
+def test_a_node_has_given_up_its_broker(stage: Stage, without: list[str]) -> None:
+    stage.start(3)
+    stage.topic("orders", 6, "-p", "3", "-r", "2")
+    stage.remember()
+    both = stage.file(3).read_text()
+    listener = read_properties(stage.file(3))["listeners"].split(",")[-1]
+    stage.restart(3, {"process.roles": "controller", "listeners": listener})
+    correct = {} if "start" in without else {"start": lambda: stage.file(3).write_text(both)}
+    stage.follow(
+        "runs as a controller", without=without, fill={"FILE": stage.file(3)}, before=correct
+    )
 
 
 @row("voters")

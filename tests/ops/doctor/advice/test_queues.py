@@ -13,6 +13,9 @@ import pytest
 from raftlog import Record
 from raftlog.base.dead_letters import TOPIC_NAME
 from raftlog.clients.admin import holdups
+from raftlog.clients.admin.queries.groups import commits_of
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.session import Session
 from raftlog.pipelines.workers.ordered import partition, worker
 from tests.pipelines.workers.workers import working
 from tests.waiting import WAIT_S, eventually
@@ -42,6 +45,14 @@ def running(stage: Stage, handler: Callable[..., object], **options: Any) -> Abs
     for module, name in ((worker, "SYNC_S"), (worker, "SKIPS_S"), (partition, "PAUSE_S_MAX")):
         stage.patch.setattr(module, name, 0.1)
     return working(stage.cluster.bootstrap_servers, "mails", handler, **options)
+
+
+def waits_for_its_time(stage: Stage) -> bool:
+    with Brokers(Session(stage.cluster.bootstrap_servers)) as brokers:
+        states = (
+            holdups.Holdup.parse(each.metadata) for each in commits_of(brokers, "mails").values()
+        )
+        return any(state and state.due_ms for state in states)
 
 
 @row("bad-records")
@@ -88,6 +99,17 @@ def test_a_topic_takes_no_dead_letters(stage: Stage, name: str, configs: Any) ->
     (topic,) = stage.cluster.newest_image().configs[32, "mails"].values()
     assert stage.cluster.records(topic, count=1)
     assert stage.admin.describe_configs("topic", topic)["retention.ms"].value == "-1"
+
+
+@row("dead-letters-wait")
+def test_the_default_topic_collides_with_that_of_another_group(stage: Stage) -> None:
+    stage.start(1, {"group.share.dead.letters.enable": True})
+    stage.topic("mails", 1, "-p", "1")
+    for group in ("mail.out", "mail_out"):
+        list(stage.admin.consume("mails", share_group=group, count=1, acknowledge="reject"))
+        eventually(lambda: "dlq.mail.out" in stage.cluster.newest_image().topics)
+    stage.follow(leaves=["bad-records"])
+    assert stage.cluster.records("dlq.mail.out", count=2)
 
 
 @row("no-worker")
@@ -144,6 +166,8 @@ def test_retention_can_delete_a_delayed_job(stage: Stage, ordered: bool) -> None
     topic = "mails" if ordered else "retry.mails.__waiting.mails"
     with running(stage, id, ordered=ordered):
         stage.cluster.records(topic, count=1)
+        if ordered:  # A worker that has not begun to wait would refuse the record.
+            eventually(lambda: waits_for_its_time(stage))
         limits = {"retention.ms": 86_400_000, "retention.bytes": 1 << 40}
         stage.admin.alter_configs("topic", topic, configs=limits)
         stage.follow()
