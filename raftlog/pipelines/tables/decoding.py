@@ -28,14 +28,15 @@ from .formats.nested_casts import cast_array
 from .formats.places import Places, simple_types, with_simple_types
 from .formats.shapes import (
     NO_SKIPS,
+    RESPELLED,
     Columns,
-    NullWord,
     Problems,
     Skips,
     UnfitValue,
     same,
     struct_shape,
 )
+from .formats.summary import Summary
 from .formats.types import MIXED, NO_FIELDS, VALUE, Type, stored, struct_of
 from .origin import DECLARED, Origin, last_headers
 from .origin import kind_of as kind_of
@@ -47,6 +48,8 @@ WARNINGS_KEPT_MAX: Final = 10_000
 
 # Why records do not fit, by their row. Each completes "the value …", and may be a Misfit.
 type Reasons = dict[int, str]
+# This reason is no error. The record fits, but only its bytes can give back its values.
+KEPT: Final = "has a value in another form than its column"
 # The result is a mask of the payloads that were read, their columns, and their problems.
 type FastPath = Callable[[pa.BinaryArray], tuple[np.ndarray, pa.StructArray, Problems]]
 
@@ -93,8 +96,6 @@ class Decoder:
         Args:
             is_whole: Records without a schema are text or bytes, and not JSON.
             option: Formats a type declaration, for the advice about a value that does not fit.
-            on_null_word: For a reader that sets aside each record with a reason. It gets the
-                reason for a word such as `n/a` among numbers, and the record gets none.
         """
         # False if the one column is the whole value, also with a schema.
         self.has_fields = has_fields and not is_whole
@@ -105,12 +106,11 @@ class Decoder:
         self._declared = declared
         self._option = option
         self._skips = skips
-        self._on_null_word = on_null_word
         self._time_columns = [
             index for index, field in enumerate(kind) if is_for_sql and has_times(field.type)
         ]
         self._has_bytes = any(each == pa.binary() for _, each in simple_types(kind))
-        self._json = Columns(json_shape(kind), kind, declared, skips)
+        self._json = Columns(json_shape(kind), kind, declared, skips, is_json=True)
         self._objects: FastPath | None = None
         with suppress(ValueError):
             self._objects = FastObjects(kind, declared, skips).read
@@ -140,11 +140,13 @@ class Decoder:
             places[rows] = np.arange(start, start + len(rows))
             start += len(rows)
             for index, problem in problems.items():
-                explain = partial(explained, problem, columns=self._kind, schema=schema_fields)
-                if self._on_null_word is not None and isinstance(problem, NullWord):
-                    self._on_null_word(explain(option=None))
-                else:
-                    reasons[int(rows[index])] = explain(option=self._option)
+                reasons[int(rows[index])] = (
+                    KEPT
+                    if problem is RESPELLED
+                    else explained(
+                        problem, columns=self._kind, schema=schema_fields, option=self._option
+                    )
+                )
         found = pa.concat_arrays(
             [piece.columns for piece in pieces] or [pa.array([], stored(self.type))]
         )
@@ -158,6 +160,27 @@ class Decoder:
         for index in self._time_columns:
             columns[index] = self._within_sql(columns[index], self.type[index].name, reasons)
         return columns, reasons
+
+    def summary_of(self, raw: pa.RecordBatch) -> Summary:
+        """Summarise the fields of those records that are plain JSON, or have a JSON Schema."""
+        objects = []
+        for schema_id, _, payloads in self._origin.groups(raw):
+            try:
+                if schema_id is None and not self._is_whole:
+                    values = decoded_values(parsed, payloads)
+                elif (
+                    schema_id is not None
+                    and kind_of(self._origin.format(schema_id)) == "JsonSchema"
+                ):
+                    values = decoded_values(partial(self._origin.value_of, schema_id), payloads)
+                    if not self._origin.is_spread(self._origin.shape(schema_id).type):
+                        values = [{VALUE: value} for value in values]
+                else:
+                    continue
+            except Unconvertible:
+                continue
+            objects += [value for value in values if type(value) is dict]
+        return Summary.of(objects)
 
     def first_with_schema(self, raw: pa.RecordBatch) -> int | None:
         """Return the index of a record that names a schema, if there is one."""
@@ -178,7 +201,8 @@ class Decoder:
             unfit, columns=pa.struct({name: pa.string()}), schema=NO_FIELDS, option=self._option
         )
         for row in rows.tolist():
-            reasons.setdefault(row, reason)
+            if reasons.get(row, KEPT) is KEPT:
+                reasons[row] = reason
         indexes = np.arange(len(column))
         return column.take(pa.array(indexes, mask=np.isin(indexes, rows)))
 
@@ -326,6 +350,17 @@ def null_word_warner(topic: str, warn: Callable[[str], None]) -> Callable[[str],
     return lru_cache(WARNINGS_KEPT_MAX)(
         lambda reason: warn(f"{topic}: a value {reason}; the topic keeps the original")
     )
+
+
+def decoded_values(decode: Callable[[bytes], Any], payloads: pa.BinaryArray) -> list[Any]:
+    """Decode the payloads, and skip those that fail. The reader reports them later."""
+    found = []
+    for payload in payloads.to_pylist():
+        try:  # noqa: SIM105  # `suppress` would add half to the time.
+            found.append(decode(payload))
+        except Mismatch, BeyondLimit, Unconvertible:
+            pass
+    return found
 
 
 def _json_or_text(text: str | None) -> Any:

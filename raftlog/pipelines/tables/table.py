@@ -33,7 +33,7 @@ from .columns import (
     WHOLE_VALUE,
     distinct,
 )
-from .decoding import Decoder, Reasons
+from .decoding import KEPT, Decoder, Reasons
 from .formats.types import VALUE, item_width_max
 from .guessed import LEFT_OUT, GuessedColumns
 from .late_values import ReadAgain
@@ -170,7 +170,8 @@ class TopicTable:
             ("timestamp", time_problems),
         ):
             for row, problem in problems.items():
-                reasons.setdefault(row, []).append(f"the {part} {problem}")
+                if problem is not KEPT:
+                    reasons.setdefault(row, []).append(f"the {part} {problem}")
         texts = [
             "; ".join(reasons[row]).encode(errors="backslashreplace") if row in reasons else None
             for row in range(len(raw) if reasons else 0)

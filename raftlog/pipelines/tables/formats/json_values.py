@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from contextlib import suppress
+from decimal import Decimal
 from functools import partial
 from typing import Annotated, Any, Final
 
@@ -18,10 +19,12 @@ from msgspec import Raw
 from msgspec.structs import astuple
 from pyarrow import types
 
+from raftlog.clients.records.formats.problems import is_not
+
 from .places import Places, simple_types
 from .shapes import NO_SKIPS, Columns, Problems, Shape, Skips, list_shape, map_shape, struct_shape
-from .simple_values import INT64, instance_of, strict_parser
-from .types import JSON, MIXED, UNKNOWN, Type, stored, struct_of
+from .simple_values import INT64, SAFE_DIGITS, Convert, exact_double, instance_of, strict_parser
+from .types import JSON, MIXED, UNKNOWN, Type, is_number, stored, struct_of
 
 # This many rows fit into the processor's cache, and stay below the 700 new objects that start
 # Python's garbage collector.
@@ -52,7 +55,32 @@ def json_shape(kind: Type) -> Shape:
     if types.is_list(kind):
         return list_shape(json_shape(kind.value_type), partial(instance_of, list, "list"))
     parse = strict_parser(kind)
-    return Shape(UNKNOWN) if parse is None else Shape(kind, parse)
+    if parse is None:
+        return Shape(UNKNOWN)
+    if kind == pa.float64():
+        return Shape(kind, _double_of)
+    if is_number(kind):
+        own_types = (int, Raw) if getattr(kind, "scale", 0) else (int,)
+        return Shape(kind, partial(_number_of, parse, own_types))
+    return Shape(kind, parse)
+
+
+def _number_of(parse: Convert, own_types: tuple[type, ...], value: Any) -> Any:
+    """Refuse the forms that a cell would not give back, such as 1.0 among integers."""
+    number = parse(value)
+    if type(value) not in own_types:
+        raise is_not(value, "number")
+    return number
+
+
+def _double_of(value: Any) -> float:
+    """Refuse a double with more digits than it needs, because a cell would not give them back."""
+    number = exact_double(value)
+    if type(value) is Raw and len(value) > SAFE_DIGITS:
+        text = bytes(value).decode()
+        if text != repr(number) and Decimal(text) != Decimal(repr(number)):
+            raise is_not(value, "double")
+    return number
 
 
 def surely_fit(texts: pa.BinaryArray, kind: Type) -> bool:
@@ -92,7 +120,7 @@ class FastObjects:
 
     def __init__(self, target: Type, declared: Places, skips: Skips = NO_SKIPS) -> None:
         """Raises ValueError for names that the parser does not support."""
-        self._columns = Columns(json_shape(target), target, declared, skips)
+        self._columns = Columns(json_shape(target), target, declared, skips, is_json=True)
         self._type = stored(target)
         self._checked = [CHECKED_BY_PARSER.get(field.type) for field in target]
         fields: Any = [

@@ -16,7 +16,7 @@ from raftlog.clients.records.schemas.declared_types import ITEM, Place, text_of_
 from .evolution import evolved_type
 from .inference import Guess
 from .places import type_at
-from .shapes import NullWord, UnfitValue
+from .shapes import UnfitValue
 from .simple_values import lenient_parser
 from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, is_number
 
@@ -63,11 +63,6 @@ def explained(
     if not isinstance(problem, UnfitValue):
         return reason
     place = _place_of(problem, columns, schema)
-    if isinstance(problem, NullWord):
-        reason = null_word_reason(problem.value, place, type_at(columns, place))
-        if option is not None:
-            reason += f"; {option(declaration_of(place, pa.string()))} keeps all values as text"
-        return Misfit.of(reason, place, problem.value, pa.string(), is_evolved=False)
     current = type_at(columns, place)
     given = type_at(schema, place)
     needed = current if given == UNKNOWN else _type_for_schema(current, given)

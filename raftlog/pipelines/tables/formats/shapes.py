@@ -14,12 +14,12 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.clients.records.formats.problems import Mismatch
-from raftlog.clients.records.formats.values import is_null_word, string_of
+from raftlog.clients.records.formats.values import string_of
 from raftlog.clients.records.schemas.declared_types import ITEM
 
 from .casts import cast_for, days_of
-from .null_words import without_null_words
 from .places import Places, within
+from .respelling import respeller
 from .simple_values import Convert, as_json, as_text, lenient_parser, refuse
 from .types import (
     DECIMAL_DIGITS_MAX,
@@ -53,8 +53,8 @@ class UnfitValue(Mismatch):
         self.value: Any = problem.value if isinstance(problem, UnfitValue) else value
 
 
-class NullWord(UnfitValue):
-    """A word such as `n/a` in place of a number. It is null, and the rest of its record fits."""
+# In place of a problem: the row fits, but a cell has another form than its value.
+RESPELLED: Final = Mismatch("it has another form")
 
 
 class Skips(NamedTuple):
@@ -285,8 +285,19 @@ class Columns:
     """
 
     def __init__(
-        self, source: Shape, target: Type, declared: Places = frozenset(), skips: Skips = NO_SKIPS
+        self,
+        source: Shape,
+        target: Type,
+        declared: Places = frozenset(),
+        skips: Skips = NO_SKIPS,
+        *,
+        is_json: bool = False,
     ) -> None:
+        """`is_json` means that no schema has fixed the forms of the values."""
+        fixed = declared if is_json else frozenset({()})
+        self._respellers = {
+            field.name: respeller(field.type, within(fixed, field.name)) for field in target
+        }
         self._converters = _field_converters(source, target, declared, skips)
         self._skips = skips
         self._counters = {field.name: _cell_counter(field.type) for field in target}
@@ -313,6 +324,7 @@ class Columns:
         """Return one column, and add to the problems."""
         found: list[Any] = [None] * len(values)
         convert: Convert = self._converters.get(field.name, _no_column)
+        respell = self._respellers[field.name]
         count_cells = self._counters[field.name]
         for index, value in enumerate(values):
             if value is None:
@@ -320,19 +332,16 @@ class Columns:
             try:
                 try:
                     converted = convert(value)
-                except Mismatch as problem:
-                    word = NullWord(problem, field.name, value)
-                    if not is_null_word(word.value):
-                        raise
-                    rest = without_null_words(value, field.type)
-                    converted = None if rest is None else convert(rest)
-                    problems.setdefault(index, word)
+                except Mismatch:
+                    other = respell(value)
+                    converted = None if other is None else convert(other)
+                    problems.setdefault(index, RESPELLED)
                 if count_cells is not None and count_cells(converted) > ITEM_CELLS_MAX:
                     raise Mismatch(
                         f"its items times their fields are more than {ITEM_CELLS_MAX:,} cells"
                     )
                 found[index] = converted
             except Mismatch as problem:
-                if index not in problems or isinstance(problems[index], NullWord):
+                if problems.get(index, RESPELLED) is RESPELLED:
                     problems[index] = UnfitValue(problem, field.name, value)
         return pa.array(found, field.type)
