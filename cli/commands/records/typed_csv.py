@@ -80,10 +80,11 @@ def with_inferred_types(
         for record in records
         if (row := record.row) is not None
     )
-    inferred = infer_types(rows, decimal_mark=decimal_mark, warn=warn)
+    inferred, zone = infer_types(rows, decimal_mark=decimal_mark, warn=warn)
     if inferred:
         pairs = (f"{text_of_place((name,))}={kind}" for name, kind in inferred.items())
-        note(f"inferred types: {', '.join(pairs)}")
+        in_zone = f"; times without a zone are in {zone}, the local time" if zone else ""
+        note(f"inferred types: {', '.join(pairs)}{in_zone}")
     columns: dict[Place, ColumnType] = {
         (name,): parse_type(kind) for name, kind in inferred.items()
     }

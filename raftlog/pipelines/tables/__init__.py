@@ -25,9 +25,8 @@ typed_records.py   writes and parses the header in which JSON records name their
 misspellings.py    finds declared names that are probably misspelt
 origin.py          finds the schema of each key or value
 decoding.py        decodes keys or values into the columns
-guessed.py         keeps the values that a guessed type does not hold
-text_numbers.py    lets a query compare numbers that are held in strings
-usual_types.py     the type of most values in a column of text or JSON
+text_numbers.py    lets a query compute with the numbers in a column of text or JSON
+usual_types.py     the type of those numbers, and how a query has used them
 late_values.py     reads again if a value after the sample needs another type
 versions.py        refuses a job that would append or count the versions of rows
 split_keys.py      finds keys that are in several partitions, for `latest`

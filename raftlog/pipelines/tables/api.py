@@ -82,8 +82,8 @@ def read(
             the table that the changes of `raftlog capture` or Debezium leave, with its own columns
             and types. This holds all rows in memory. The default is `True` for the target of a
             query with windows or of a view, where `False` gives all versions of the rows.
-        sample: About this many records decide the format, and the usual types of plain JSON. The
-            call then checks all other records and widens the types, unless all are declared.
+        sample: About this many records decide the format. The call then checks all other records
+            for their types, unless all are declared.
         types: Declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a
             `pyarrow.Schema`, or what `--types` takes, such as `"order.avsc"` or
             `"subject:orders-value"`. A list combines these. A declared schema also decodes values
@@ -136,8 +136,6 @@ def read(
         table: TopicTable
         if latest == "rows":
             table = LatestRows(client, found, cut, events, registry=registry, wanted=wanted)
-            for place, usual in table.usual_types.items():
-                events.warn(f"{found.name}: {usual.warning_for_copy(place, wanted.option)}")
         else:
             checked_definition(client, found, events.warn)
             table = client.open(

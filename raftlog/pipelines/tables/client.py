@@ -60,6 +60,8 @@ if TYPE_CHECKING:
 
     from raftlog.clients.records.schemas.registry import SchemaRegistry
 
+    from .decoding import Reasons
+
 MAY_READ: Final = 1 << 3  # The bit of the operation READ in the authorized operations of a topic.
 # The number of records that are sampled before a write, to see whether a topic has schemas.
 WRITE_SAMPLE: Final = 100
@@ -357,14 +359,16 @@ class TableClient(RecordAdmin):
             retained = partial(self.retained, topic)
             if cut.is_latest and values.is_guessing:
                 values.keep_latest(scanner, cut, retained, sample)
-            values.end_sample()
             is_partial = values.record_count < count_of(sampled)
             if late is not None and is_partial:
                 for raw in late.records[topic.name]:
                     values.add_late(raw)
                 if not late.may_restart:
-                    values.cover(scanner, cut, retained, is_for_sql=is_for_sql)
-                values.warn_of_shapes(events.warn)
+                    values.cover(
+                        scanner,
+                        cut,
+                        retained,
+                    )
 
         if hidden and not values.is_empty:
             events.warn(
@@ -378,23 +382,23 @@ class TableClient(RecordAdmin):
             )
             events.warn(f"{topic.name}: the values seem to have a schema, and stay bytes; {fix}")
 
-        of_values = values.decoder(
-            option=wanted.option, is_for_sql=is_for_sql, is_final=True, warn=events.warn
-        )
+        of_values = values.decoder(option=wanted.option, is_for_sql=is_for_sql, warn=events.warn)
         of_keys = keys.decoder(option=option_for_keys(wanted.option), is_for_sql=is_for_sql)
-        table = TopicTable(self.session(), topic, values=of_values, keys=of_keys)
+        numbers = values.text_numbers(of_values.type, wanted.option) if is_for_sql else {}
+        table = TopicTable(self.session(), topic, values=of_values, keys=of_keys, numbers=numbers)
         table.value_formats = values.formats
-        table.guessed = of_values
         table.latest = values.latest
         table.may_lack_fields = is_partial and not values.is_guessing
         if late is None or not late.may_restart or not is_partial:
             return table
 
-        def reconsider(raw: pa.RecordBatch) -> None:
-            if values.learns_from(raw):
+        learns_from = values.learner(of_values.type)
+
+        def reconsider(raw: pa.RecordBatch, columns: list[pa.Array], reasons: Reasons) -> None:
+            if learns_from(raw, columns, reasons):
                 late.add(topic.name, raw)
 
-        table.is_guessing = values.is_guessing or bool(of_values.usual_types)
+        table.is_guessing = values.is_guessing or bool(values.watched(of_values.type))
         if table.is_guessing:
-            of_values.on_surprise = reconsider
+            table.on_decoded = reconsider
         return table

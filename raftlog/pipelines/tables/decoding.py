@@ -28,11 +28,12 @@ from .formats.nested_casts import cast_array
 from .formats.places import Places, simple_types, with_simple_types
 from .formats.shapes import (
     NO_SKIPS,
-    RESPELLED,
     Columns,
+    NullWord,
     Problems,
     Skips,
     UnfitValue,
+    is_respelled,
     same,
     struct_shape,
 )
@@ -96,6 +97,7 @@ class Decoder:
         Args:
             is_whole: Records without a schema are text or bytes, and not JSON.
             option: Formats a type declaration, for the advice about a value that does not fit.
+            on_null_word: Gets the reason why a word such as `n/a` has become null.
         """
         # False if the one column is the whole value, also with a schema.
         self.has_fields = has_fields and not is_whole
@@ -106,6 +108,7 @@ class Decoder:
         self._declared = declared
         self._option = option
         self._skips = skips
+        self._on_null_word = on_null_word
         self._time_columns = [
             index for index, field in enumerate(kind) if is_for_sql and has_times(field.type)
         ]
@@ -140,13 +143,11 @@ class Decoder:
             places[rows] = np.arange(start, start + len(rows))
             start += len(rows)
             for index, problem in problems.items():
-                reasons[int(rows[index])] = (
-                    KEPT
-                    if problem is RESPELLED
-                    else explained(
-                        problem, columns=self._kind, schema=schema_fields, option=self._option
-                    )
-                )
+                explain = partial(explained, problem, columns=self._kind, schema=schema_fields)
+                if isinstance(problem, NullWord) and self._on_null_word is not None:
+                    self._on_null_word(explain(option=None))
+                reason = KEPT if is_respelled(problem) else explain(option=self._option)
+                reasons[int(rows[index])] = reason
         found = pa.concat_arrays(
             [piece.columns for piece in pieces] or [pa.array([], stored(self.type))]
         )
@@ -165,20 +166,12 @@ class Decoder:
         """Summarise the fields of those records that are plain JSON, or have a JSON Schema."""
         objects = []
         for schema_id, _, payloads in self._origin.groups(raw):
-            try:
-                if schema_id is None and not self._is_whole:
-                    values = decoded_values(parsed, payloads)
-                elif (
-                    schema_id is not None
-                    and kind_of(self._origin.format(schema_id)) == "JsonSchema"
-                ):
-                    values = decoded_values(partial(self._origin.value_of, schema_id), payloads)
-                    if not self._origin.is_spread(self._origin.shape(schema_id).type):
-                        values = [{VALUE: value} for value in values]
-                else:
-                    continue
-            except Unconvertible:
-                continue
+            values = []
+            if schema_id is None and not self._is_whole:
+                values = decoded_values(parsed, payloads)
+            elif schema_id is not None:
+                with suppress(Unconvertible):
+                    values = json_schema_fields(self._origin, schema_id, payloads)
             objects += [value for value in values if type(value) is dict]
         return Summary.of(objects)
 
@@ -350,6 +343,15 @@ def null_word_warner(topic: str, warn: Callable[[str], None]) -> Callable[[str],
     return lru_cache(WARNINGS_KEPT_MAX)(
         lambda reason: warn(f"{topic}: a value {reason}; the topic keeps the original")
     )
+
+
+def json_schema_fields(origin: Origin, schema_id: SchemaId, payloads: pa.BinaryArray) -> list[Any]:
+    """Return the fields of each record if this is a JSON Schema. Raises Unconvertible."""
+    schema = origin.format(schema_id)
+    if kind_of(schema) != "JsonSchema":
+        return []
+    values = decoded_values(partial(origin.value_of, schema_id), payloads)
+    return values if origin.is_spread(shape_of(schema).type) else [{VALUE: each} for each in values]
 
 
 def decoded_values(decode: Callable[[bytes], Any], payloads: pa.BinaryArray) -> list[Any]:

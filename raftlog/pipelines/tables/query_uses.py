@@ -27,6 +27,8 @@ STRING_FUNCTION: Final = re.compile(
     r"!?~~.?|regexp_\w+|lower|upper|[lr]?trim|replace|contains|(starts|ends)_with|len(gth)?"
     r"|substr(ing)?|left|right|split_part"
 )
+OTHER_NUMBER_FUNCTION: Final = re.compile(r"sqrt|ln|log\d*|exp|pow(er)?|product|corr|covar_\w+")
+OF_PARTS: Final = re.compile(r"(list|array|struct|map)_(?!value|pack|agg)\w+|unnest|flatten|len")
 SAME_VALUE: Final = ("nullif", "ifnull", "trim")
 BY_SECOND_ARGUMENT: Final = ("arg_min", "arg_max", "argmin", "argmax", "min_by", "max_by")
 PICKING_FUNCTIONS: Final = (
@@ -40,7 +42,6 @@ PICKING_FUNCTIONS: Final = (
 )
 ANY_TYPE_FUNCTIONS: Final = ("count", "typeof", *PICKING_FUNCTIONS)
 CHOICES: Final = ("OPERATOR_COALESCE", "CASE_EXPR")
-ANY_TYPE_OPERATORS: Final = ("OPERATOR_IS_NULL", "OPERATOR_IS_NOT_NULL", *CHOICES)
 ANY_NAME: Final = "*"  # It stands for columns that a query does not name.
 BY_SIZE: Final = re.compile(r"COMPARE_(LESSTHAN|GREATERTHAN|BETWEEN|NOT_BETWEEN)\w*")
 
@@ -59,9 +60,7 @@ class TableUses(NamedTuple):
     compared: frozenset[str] = frozenset()
     # True if the query also compares columns that it does not name, as SUMMARIZE does.
     has_unnamed: bool = False
-    qualifiers: frozenset[str] = frozenset()  # These come before a dot.
-    # These are sorted, or go to a function or an operator whose result depends on their types.
-    arguments: frozenset[str] = frozenset()
+    qualifiers: frozenset[str] = frozenset()  # The query takes fields or items out of these.
     # These go to a function of strings, or stand next to a word such as 'n/a'.
     texts: frozenset[str] = frozenset()
     # These go to `::varchar`, `->>` or `json_type`, or are selected for an IN.
@@ -75,8 +74,7 @@ class TableUses(NamedTuple):
 
     def may_look_into(self, place: Place) -> bool:
         """True if the query may use the fields or the items of an object or a list."""
-        is_qualifier = not self.qualifiers.isdisjoint([ANY_NAME, name_in_query(place)])
-        return is_qualifier or not self.arguments.isdisjoint([ANY_NAME, *map(str.lower, place)])
+        return not self.qualifiers.isdisjoint([ANY_NAME, name_in_query(place)])
 
     def may_compare(self, name: str) -> bool:
         return self.has_unnamed or name in self.compared
@@ -97,7 +95,6 @@ class ColumnUses:
         self._in_arithmetic: set[str] = set()
         self._has_unnamed = False
         self._qualifiers: set[str] = set()
-        self._arguments: set[str] = set()
         self._texts: set[str] = set()
         self._as_written: set[str] = set()
         self._operands: set[str] = set()
@@ -122,7 +119,6 @@ class ColumnUses:
             compared=compared,
             has_unnamed=self._has_unnamed,
             qualifiers=_followed(self._qualifiers, self._shapes),
-            arguments=_followed(self._arguments, self._shapes),
             texts=_followed(self._texts, self._shapes),
             as_written=_followed(self._as_written, self._shapes),
             operands=_followed(self._operands, self._shapes),
@@ -169,12 +165,13 @@ class ColumnUses:
             self._as_written.update(each.name for each in _references_of(operands))
         if function in BY_SECOND_ARGUMENT:
             self._add_compared(operands[1:2])
-        elif is_numeric and not any(map(is_word, operands)):
+        elif OTHER_NUMBER_FUNCTION.fullmatch(function) or (
+            is_numeric and not any(map(is_word, operands))
+        ):
             self._add_compared(operands)
 
     def _add_compared(self, expressions: list[Node]) -> None:
         self._compared.update(_references_of(expressions))
-        self._arguments.update(_shapes_of(expressions))  # JSON would sort as text.
 
     def _add_names(self, node: Node) -> None:
         alias = str(node.get("alias") or "").lower()
@@ -195,8 +192,9 @@ class ColumnUses:
         self._qualifiers.update(name.lower() for name in qualifiers if name)
         if "class" in node:
             self._operands.update(_shapes_of(operands_of(node)))
-        if "class" in node and not _takes_json(node):
-            self._arguments.update(_shapes_of(operands_of(node)))
+        is_subscript = node.get("type") in ("ARRAY_EXTRACT", "STRUCT_EXTRACT")
+        if is_subscript or OF_PARTS.fullmatch(function_of(node)):
+            self._qualifiers.update(_shapes_of(operands_of(node)[:1]))
         if "class" in node and node.get("alias"):
             self._shapes[node["alias"].lower()].update(_shapes_of([node]))
         if node.get("type") == "SET_OPERATION_NODE":
@@ -313,16 +311,6 @@ def _columns_of(expressions: Iterable[Node]) -> list[Node]:
         elif expression.get("type") in CHOICES or function_of(expression) in SAME_VALUE:
             found += _columns_of(operands_of(expression))
     return found
-
-
-def _takes_json(expression: Node) -> bool:
-    """True if an expression means the same for JSON as for a struct or a list."""
-    function = function_of(expression)
-    return (
-        function in ANY_TYPE_FUNCTIONS
-        or function.startswith(("->", "json", "to_json"))
-        or expression.get("type") in ANY_TYPE_OPERATORS
-    )
 
 
 def _shapes_of(expressions: list[Node]) -> Iterator[str]:

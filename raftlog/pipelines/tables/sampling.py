@@ -13,12 +13,12 @@ from dataclasses import replace
 from functools import partial, reduce
 from typing import TYPE_CHECKING, Any, Final
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from msgspec import Raw
 
 from raftlog.clients.connection.errors import InvalidArgument
-from raftlog.clients.records.formats.problems import BeyondLimit, Mismatch
+from raftlog.clients.records.formats.problems import Mismatch
 from raftlog.clients.records.formats.values import parsed
 from raftlog.clients.records.schemas.codec import Part, SchemaId, Unconvertible
 from raftlog.clients.records.schemas.conversion import subject_of
@@ -27,13 +27,22 @@ from raftlog.clients.records.schemas.registry_access import HiddenRegistry
 
 from .cursor import as_text
 from .declared import Declared
-from .decoding import Decoder
+from .decoding import Decoder, Reasons, decoded_values, json_schema_fields, null_word_warner
 from .formats.connect_decimals import places_of_decimals
-from .formats.evolution import Renaming, evolved_type, renamings_between, with_plain_json
-from .formats.inference import Guess
+from .formats.evolution import Renaming, evolved_type, renamings_between
 from .formats.json_values import surely_fit
 from .formats.misfits import ROOMY_DECIMAL, declaration_of
-from .formats.places import covers, new_places, simple_types, type_at, with_fallback, with_type_at
+from .formats.places import (
+    covers,
+    new_places,
+    simple_types,
+    type_at,
+    values_at,
+    with_fallback,
+    with_type_at,
+)
+from .formats.rule import Field, Source, decide, with_shapes
+from .formats.summary import NOTHING, NUMBERS, STRINGS, Form, Summary
 from .formats.times import TIME, Times
 from .formats.types import (
     JSON,
@@ -47,7 +56,6 @@ from .formats.types import (
     is_number,
     item_width_max,
 )
-from .guessed import GuessedColumns
 from .misspellings import misspellings
 from .origin import (
     DECLARED,
@@ -62,7 +70,7 @@ from .origin import (
 from .query_uses import name_in_query
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
 from .table import Cut, LatestOffsets, within
-from .text_numbers import TextNumber
+from .text_numbers import TextNumber, needs_tracing, traits_of
 from .typed_records import TYPES_HEADER, types_in
 
 if TYPE_CHECKING:
@@ -76,7 +84,6 @@ UNKNOWN_IDS_MAX: Final = 20
 # The number of records of each batch that are decoded to test a schema of another subject.
 PROBES_MAX: Final = 20
 PASSES_MAX: Final = 5  # The limit for reading all records to check their types.
-LATEST_MIN: Final = 100  # A sample with fewer latest records says too little about the usual types.
 
 
 def sample_of(scanner: Scanner, offsets: Offsets, count: int) -> Iterator[pa.RecordBatch]:
@@ -128,14 +135,13 @@ class Survey:
         self._unfitting: Counter[SchemaId] = Counter()
         self._unknown_ids: set[SchemaId] = set()
         self._messages: dict[str, None] = {}  # The Protobuf messages that the sample has.
-        self._json = Guess()
+        self.summary = NOTHING  # The objects of plain JSON, and those with a JSON Schema.
         self._named = NO_FIELDS  # The fields that the headers of the JSON objects name.
         self._times = Times()
-        self._plain_numbers = Guess()  # The values that are only a number.
+        self._texts = NOTHING  # The whole values as text, if a query compares them.
         self.record_count = 0
         self._count = 0  # The keys or values in the sample that are not null.
         self._objects = 0  # Those that are plain JSON objects.
-        self._numbers = 0  # Those that are plain JSON numbers.
         self._framed = 0  # Those that seem to name a schema.
         self._is_text = True
         self._has_asked = False
@@ -145,7 +151,6 @@ class Survey:
         # Set it before `add` if each Timestamp of Protobuf is to be a string, which holds them all.
         self.has_text_times = False
         self._declared = Declared()
-        self._sampled_type = NO_FIELDS  # The fields at the end of the sample.
         self.latest: LatestOffsets | None = None  # If set, only these records decide the types.
         self._superseded_type = NO_FIELDS  # For the fields that have no value in those records.
 
@@ -217,6 +222,7 @@ class Survey:
         self._count += len(data)
         self._framed += len(data) if is_named else is_framed.true_count
         self._is_text = self._is_text and _is_all_text(data)
+        self._add_texts(data)
 
         if is_named or is_framed.true_count:
             self._ask_registry(is_named=is_named)
@@ -226,14 +232,18 @@ class Survey:
             if schema_id is not None:
                 self._add_with_schema(schema_id, payloads)
             elif part == "value":
-                values = _decoded(parsed, payloads)
-                objects = [value for value in values if type(value) is dict]
-                numbers = [value for value in values if type(value) in (int, Raw)]
-                self._numbers += len(numbers)
-                self._plain_numbers.add(numbers)
-                self._objects += len(objects)
-                self._json.add(objects)
-                self._add_headers(raw, rows)
+                self._objects += self._add_plain(raw, rows, payloads)
+
+    def _add_plain(self, raw: pa.RecordBatch, rows: Iterable[int], payloads: pa.BinaryArray) -> int:
+        """Add the JSON objects among these records, and return their number."""
+        objects = [each for each in decoded_values(parsed, payloads) if type(each) is dict]
+        self.summary |= Summary.of(objects)
+        self._add_headers(raw, rows)
+        return len(objects)
+
+    def _add_texts(self, data: pa.BinaryArray) -> None:
+        if self._declared.uses.may_compare(VALUE) and not self.is_structured:
+            self._texts |= NOTHING.with_cells(as_text(data)[0])
 
     def _add_headers(self, raw: pa.RecordBatch, rows: Iterable[int]) -> None:
         """Add the types that these records of plain JSON name in their headers."""
@@ -294,17 +304,11 @@ class Survey:
         counts[schema_id] += len(payloads)
         if kind_of(schema) == "Protobuf":
             self._messages |= {
-                name: None for names in _decoded(schema.names_in, payloads) for name in names
+                name: None for names in decoded_values(schema.names_in, payloads) for name in names
             }
             self._add_times(schema_id, payloads)
-        elif kind_of(schema) == "JsonSchema":
-            values = _decoded(partial(self._origin.value_of, schema_id), payloads)
-            is_spread = self._origin.is_spread(shape_of(schema).type)
-            self._json.add(
-                [value for value in values if type(value) is dict]
-                if is_spread
-                else [{VALUE: value} for value in values]
-            )
+        values = json_schema_fields(self._origin, schema_id, payloads)
+        self.summary |= Summary.of([value for value in values if type(value) is dict])
 
     def _add_times(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> None:
         """Sample the Timestamps of Protobuf. Decoding is slow, so skip schemas without one."""
@@ -314,7 +318,7 @@ class Survey:
         if not any(str(TIME) in str(kind) for kind in self._messages_of(schema_id)):
             return
         by_message = defaultdict(list)
-        for message, value in _decoded(
+        for message, value in decoded_values(
             lambda payload: schema.typed(self._origin.value_of(schema_id, payload)), payloads
         ):
             by_message[message].append(value)
@@ -328,115 +332,125 @@ class Survey:
         decode = partial(self._origin.value_of, schema_id)
         if self.is_structured:
             return any(
-                _decoded(decode, payloads[start : start + PROBES_MAX])
+                decoded_values(decode, payloads[start : start + PROBES_MAX])
                 for start in range(0, len(payloads), PROBES_MAX)
             )
-        return 2 * len(_decoded(decode, payloads[:PROBES_MAX])) >= min(len(payloads), PROBES_MAX)
+        return 2 * len(decoded_values(decode, payloads[:PROBES_MAX])) >= min(
+            len(payloads), PROBES_MAX
+        )
 
     def decoder(
         self,
         *,
         option: Callable[[str], str] | None = None,
         is_for_sql: bool = False,
-        is_final: bool = False,
         warn: Callable[[str], None] = lambda text: None,
-    ) -> GuessedColumns:
+    ) -> Decoder:
         """Return the decoder for the columns that hold the sample.
 
-        `option` formats a type declaration for the advice in warnings. `is_final` means that a
-        later value with more digits starts the query again. Raises ClientError.
+        `option` formats a type declaration for the advice in warnings. Raises ClientError.
         """
-        found = with_fallback(self.fields(), self._superseded_type)
-        whole = self.whole()
+        kind = self.columns()
         origin = self._origin if self._schemas else self._origin._replace(codec=None)
         decoder = partial(
-            Decoder, origin, declared=self._declared.places, option=option, is_for_sql=is_for_sql
+            Decoder,
+            origin,
+            declared=self._declared.places,
+            option=option,
+            is_for_sql=is_for_sql,
+            on_null_word=null_word_warner(self._topic, warn),
         )
-        if whole is not None:
-            has_numbers = not self._declared.columns and 2 * self._numbers > self._count
-            return GuessedColumns(
-                partial(decoder, is_whole=True),
-                self._declared.over(whole),
-                guessed=frozenset(),
-                usual={(VALUE,): self._plain_numbers.type_of_numbers(())} if has_numbers else {},
-            )
+        if self.whole() is not None:
+            return decoder(kind, is_whole=True)
 
-        self._warn_of_misspelt(found, warn)
-        with_words = self._needed_words(found)
-        for place in with_words:
-            found = with_type_at(found, place, JSON)
-        found = self._with_json_for_query(found, warn)
+        self._warn_of_misspelt(self.fields(), warn)
         kinds = [kind for schema_id in self._schemas for kind in self._types_of(schema_id)]
         has_fields = (
             self._objects > 0
             or any(map(origin.is_spread, kinds))
             or self._declared.over(NO_FIELDS).names not in ([], [VALUE])
         )
-        # Most fields that are nearly always null have text, and JSON would put it in quotes.
-        kind = pa.struct(
-            {
-                field.name: finished(field.type, unknown=pa.string())
-                for field in self._declared.over(found)
-            }
-        )
-
-        kind = self._with_mixed_resolved(kind, option, warn, is_for_sql=is_for_sql)
-        numbers: dict[Place, TextNumber] = {}
+        kind = self._with_unions_resolved(kind, option, warn, is_for_sql=is_for_sql)
         if is_for_sql and option is not None:
             self._warn_of_decimals(kind, option, warn)
-            numbers = self.text_numbers(kind, option, is_open=not is_final)
+        return decoder(kind, is_whole=False, has_fields=has_fields)
 
-        guessed = self._guessed_places(kind)
-        usual = self.usual_types(kind) | with_words
-        if option is not None and not is_for_sql:
-            for place, each in usual.items():
-                effect = "it is JSON, in which text has quotes"
-                warn(self._several_types(place, effect, option(declaration_of(place, each))))
-        of_fields = partial(decoder, is_whole=False, has_fields=has_fields)
-        return GuessedColumns(
-            of_fields,
-            kind,
-            guessed=guessed,
-            usual=usual,
-            undecided=self.undecided(kind),
-            numbers=numbers,
-        )
+    def columns(self) -> Type:
+        """Return the fields with the types that a reader gets. Raises ClientError."""
+        found = with_fallback(self.field().type, self._superseded_type)
+        if (whole := self.whole()) is not None:
+            return self._declared.over(whole)
+        for place, kind in simple_types(found):
+            if self._needs_json(place, kind):
+                found = with_type_at(found, place, JSON)
+        # Most fields that are nearly always null have text, and JSON would put it in quotes.
+        return pa.struct({each.name: finished(each.type, unknown=pa.string()) for each in found})
 
-    def undecided(self, kind: Type) -> frozenset[Place]:
-        """Return the fields that are strings only because of words such as `n/a`."""
-        places = filter(self._json.has_gaps, self._guessed_places(kind))
-        return frozenset(place for place in places if type_at(kind, place) == pa.string())
+    def _needs_json(self, place: Place, kind: Type) -> bool:
+        """True if a query asks for values as they were written, as in `price <> 'n/a'`."""
+        if covers(self._declared.places, place):
+            return False
+        summary = self.summary.at(place)
+        has_null_words = is_number(kind) and Form.NULL_WORD in summary.forms
+        if self._declared.is_used_as_json(place):
+            return kind in (UNKNOWN, MIXED) or summary.is_mixed or has_null_words
+        return has_null_words and name_in_query(place) in self._declared.uses.texts
 
-    def _needed_words(self, kind: Type) -> dict[Place, Type]:
-        """Return the fields of numbers whose words the query needs, as in `price <> 'n/a'`."""
-        declared = self._declared
+    def _summary_at(self, place: Place) -> Summary:
+        return self.summary.at(place) if self.whole() is None else self._texts
+
+    def _open_leaves(self, kind: Type) -> Iterator[tuple[Place, Type]]:
+        """Yield the fields of text and JSON, unless the user, Avro or Protobuf has chosen them."""
+        strict = self._evolved()
+        for place, each in simple_types(kind):
+            is_chosen = covers(self._declared.places, place) or type_at(strict, place) != UNKNOWN
+            if each in (pa.string(), MIXED, JSON) and not is_chosen:
+                yield place, each
+
+    def traced(self, kind: Type) -> dict[Place, Summary]:
+        """Return the summaries of the fields that a query must convert for each of its uses."""
+        found = {}
+        for place, each in self._open_leaves(kind):
+            summary = self._summary_at(place)
+            has_scalars = each == JSON and bool(summary.forms & (NUMBERS | STRINGS))
+            if has_scalars or needs_tracing(place, summary, self._declared.uses):
+                found[place] = summary
+        return found
+
+    def text_numbers(
+        self, kind: Type, option: Callable[[str], str], *, is_open: bool = False
+    ) -> dict[Place, TextNumber]:
+        """Return how a query computes with the `traced` fields."""
+        at = partial(TextNumber.at, self._topic, option=option, is_open=is_open)
         return {
-            place: type_at(kind, place)
-            for place in filter(self._json.has_gaps, self._guessed_places(kind))
-            if is_number(type_at(kind, place))
-            if name_in_query(place) in declared.uses.texts or declared.is_used_as_json(place)
+            place: at(place, summary, is_json=type_at(kind, place) == JSON)
+            for place, summary in self.traced(kind).items()
         }
 
-    def _guessed_places(self, kind: Type) -> frozenset[Place]:
-        """Return the fields whose types come neither from a schema nor from the user."""
-        given = self._declared.over(self.declared())
-        known = frozenset(place for place, each in simple_types(given) if each != UNKNOWN)
-        return frozenset(place for place, _ in simple_types(kind) if not covers(known, place))
+    def watched(self, kind: Type) -> list[Place]:
+        """Return the fields in which a value may change the columns, although it fits its own.
 
-    def usual_types(self, kind: Type) -> dict[Place, Type]:
-        """Return the type of most values, for each field that is JSON only because of the rest."""
-        guessed = self._guessed_places(kind)
-        places = (place for place, each in simple_types(kind) if each == JSON and place in guessed)
-        return {at: usual for at in places if (usual := self._json.usual_type(at)) != UNKNOWN}
+        These are text and JSON that a query converts or compares, and objects that have always been empty.
+        """
+        fields = self.field().type
+        traced = self.traced(kind)
+        return [
+            place
+            for place, _ in self._open_leaves(kind)
+            if type_at(fields, place) == NO_FIELDS
+            or place in traced
+            or self._declared.uses.may_compare(name_in_query(place))
+        ]
 
     @property
     def is_guessing(self) -> bool:
         """True if other records may add fields or change their types. Raises ClientError."""
-        kind = self._checked_type(is_for_sql=False)
+        field = self.field()
         if self.whole() is not None:
             return False
-        kind = with_fallback(kind, self._superseded_type)
-        return not kind.num_fields or bool(self._guessed_places(kind))
+        leaves = simple_types(with_fallback(field.type, self._superseded_type))
+        is_guessed = (field.source(place) == Source.GUESSED for place, _ in leaves)
+        return not field.type.num_fields or any(is_guessed)
 
     def keep_latest(
         self, scanner: Scanner, cut: Cut, retained: Callable[[Offsets], Offsets], count: int
@@ -445,158 +459,88 @@ class Survey:
 
         The format of the topic and the names of its fields stay. Raises ClientError.
         """
-        kind = self.fields()
-        for place, usual in self.usual_types(kind).items():
-            kind = with_type_at(kind, place, usual)
-        self._superseded_type = kind
+        self._superseded_type = self.fields()
         cut = replace(cut, offsets=retained(cut.offsets))
-        latest = self.latest = LatestOffsets(cut, scanner.chunks(cut.offsets))
+        self.latest = LatestOffsets(cut, scanner.chunks(cut.offsets))
+        self.summary = NOTHING
+        for raw in sample_of(scanner, retained(cut.offsets), count):
+            self.add_late(self.latest.select(raw))
 
-        def guess_from(batches: Iterable[pa.RecordBatch], enough: int) -> int:
-            self._json = Guess()
-            found = 0
-            for raw in filter(len, map(latest.select, batches)):
-                self._add_objects(raw)
-                found += len(raw)
-                if found >= enough:
-                    break
-            return found
+    def cover(self, scanner: Scanner, cut: Cut, retained: Callable[[Offsets], Offsets]) -> None:
+        """Add the records at the offsets and times of a cut, as far as they change the columns.
 
-        offsets = retained(cut.offsets)
-        needed = min(LATEST_MIN, count, latest.key_count)
-        if guess_from(sample_of(scanner, offsets, count), count_of(offsets)) < needed:
-            with closing(scanner.chunks(offsets)) as chunks:
-                guess_from((raw for raw, _ in chunks), needed)
-
-    def end_sample(self) -> None:
-        """Records that are added from now on were chosen for being odd, so they have no vote."""
-        self._json.end_vote()
-        self._json.keep_shapes(self._declared.uses.may_look_into)
-        self._sampled_type = self._checked_type(is_for_sql=False)
-
-    def cover(
-        self,
-        scanner: Scanner,
-        cut: Cut,
-        retained: Callable[[Offsets], Offsets],
-        *,
-        is_for_sql: bool = False,
-    ) -> None:
-        """Widen the guessed types until they hold all values at the offsets and times of a cut.
-
-        Each pass reads only the offsets that are still `retained`.
-
-        Call it after `end_sample`. It reads nothing if no type is guessed. Raises ClientError.
+        Each pass reads only the offsets that are still `retained`. It reads nothing if no record
+        can change the columns. Raises ClientError.
         """
-        if not self.is_guessing:
+        if not self.is_guessing and not self.watched(self.columns()):
             return
-        kind = self._checked_type(is_for_sql=is_for_sql)
         # A new type may not hold an earlier value, as a double does not hold every long. So the
         # last pass is one that changes nothing.
         for _ in range(PASSES_MAX):
-            before = kind
             unread = dict(retained(cut.offsets))
-            while (wider := self._next_type(scanner, cut, unread, kind, is_for_sql)) is not None:
-                kind = wider
-            if kind == before:
+            is_changed = False
+            while self._finds_change(scanner, cut, unread):
+                is_changed = True
+            if not is_changed:
                 break
 
-    def warn_of_shapes(self, warn: Callable[[str], None]) -> None:
-        """Warn of the objects and lists that have become JSON since `end_sample`."""
-        for place, _ in simple_types(self._checked_type(is_for_sql=False)):
-            if pa.types.is_nested(type_at(self._sampled_type, place)):
-                warn(
-                    f"{text_of_place(place)} is JSON, because some values after the sample have "
-                    "another shape; declare its type to keep the usual shape"
-                )
-
-    def _checked_type(self, *, is_for_sql: bool) -> Type:
-        """Return a type that refuses each value which would change the guess."""
-        fields = self._declared.over(self.fields())
-        kind = pa.struct({each.name: finished(each.type, unknown=UNKNOWN) for each in fields})
-        if is_for_sql:
-            for place, usual in self.usual_types(kind).items():
-                kind = with_type_at(kind, place, usual)
-        return kind
-
-    def _next_type(
-        self, scanner: Scanner, cut: Cut, unread: dict[int, range], kind: Type, is_for_sql: bool
-    ) -> Type | None:
-        """Advance `unread` until records change the type. Return that type, or None at the end."""
-        decoder = Decoder(self._origin, kind, is_whole=False, declared=self._declared.places)
+    def _finds_change(self, scanner: Scanner, cut: Cut, unread: dict[int, range]) -> bool:
+        """Advance `unread` until records change the columns. Return False at the end."""
+        decoder = self.decoder()
+        kind = decoder.type
+        learns_from = self.learner(kind)
+        is_watching = bool(self.watched(kind))
         rows_max, part_bytes = chunk_limits(kind.num_fields or 1, item_width_max(kind))
         with closing(scanner.chunks(unread, rows_max=rows_max, part_bytes=part_bytes)) as chunks:
             for batch, covered in chunks:
                 for partition, each in covered.items():
                     unread[partition] = range(each.stop, unread[partition].stop)
                 raw = within(batch, cut) if self.latest is None else self.latest.select(batch)
-                if surely_fit(raw["value"], kind):
+                if not is_watching and surely_fit(raw["value"], kind):
                     continue
-                _, reasons = decoder.decode(raw)
-                if not reasons:
-                    continue
-                self._add_objects(raw.take(sorted(reasons)))
-                if (wider := self._checked_type(is_for_sql=is_for_sql)) != kind:
-                    return wider
-        return None
+                if learns_from(raw, *decoder.decode(raw)):
+                    return True
+        return False
 
-    def _add_objects(self, raw: pa.RecordBatch) -> None:
-        """Add only the JSON objects, so that the sample still decides the format of the topic."""
+    def add_late(self, raw: pa.RecordBatch) -> None:
+        """Add records after the sample. They change types, but not the format of the topic."""
+        if self.whole() is not None:
+            self._add_texts(raw["value"].drop_null())
+            return
         for schema_id, rows, payloads in self._origin.groups(raw):
             if schema_id is None:
-                self._add_headers(raw, rows)
-                self._json.add([each for each in _decoded(parsed, payloads) if type(each) is dict])
+                self._add_plain(raw, rows, payloads)
             elif schema_id in self._schemas and kind_of(self._found[schema_id]) == "JsonSchema":
                 self._add_with_schema(schema_id, payloads)
 
-    def add_late(self, raw: pa.RecordBatch) -> None:
-        """Add records after `end_sample`. They change types, but not the format of the topic."""
-        if self.whole() is None:
-            self._add_objects(raw)
-        else:
-            values = _decoded(parsed, raw["value"].drop_null())
-            self._plain_numbers.add([value for value in values if type(value) in (int, Raw)])
+    def learner(self, kind: Type) -> Callable[[pa.RecordBatch, list[pa.Array], Reasons], bool]:
+        """Return a function that adds records with what a decoder of `kind` has made of them.
 
-    def learns_from(self, raw: pa.RecordBatch) -> bool:
-        """Add late records, and return True if they add a field or change a type."""
+        It returns True if they need other columns, or if a query must compute otherwise.
+        """
 
-        def guesses() -> object:
-            fields = self._declared.over(self.fields())
-            usual = self.usual_types(fields) | self._needed_words(fields)
-            scales = list(map(self._json.text_scale, self._places_of_text_numbers(fields)))
-            return fields, usual, scales, self._plain_numbers.type_of_numbers(())
+        def outcome() -> object:
+            columns = self.columns()
+            return columns, {at: traits_of(each) for at, each in self.traced(columns).items()}
 
-        before = guesses()
-        self.add_late(raw)
-        return guesses() != before
+        watched = self.watched(kind)
+        is_whole = self.whole() is not None
+        first = outcome()
 
-    def _several_types(self, place: Place, effect: str, fix: str) -> str:
-        return (
-            f"{self._topic}: {text_of_place(place)} has values of several types, "
-            f"so {effect}; choose one, as with {fix}"
-        )
+        def learns_from(raw: pa.RecordBatch, columns: list[pa.Array], reasons: Reasons) -> bool:
+            before = self.summary, self._texts, self._named
+            if is_whole or reasons:
+                self.add_late(raw if is_whole else raw.take(sorted(reasons)))
+            # Those values are in the summary now, and their cells may have another form.
+            fitting = np.delete(np.arange(len(raw)), list(reasons))
+            for place in () if is_whole else watched:
+                cells = columns[kind.get_field_index(place[0])]
+                cells = cells.take(fitting) if reasons else cells
+                seen = NOTHING.with_cells(values_at(cells, place[1:]))
+                self.summary |= NOTHING.with_at(place, seen) if seen.forms else NOTHING
+            return (self.summary, self._texts, self._named) != before and outcome() != first
 
-    def text_numbers(
-        self, kind: Type, option: Callable[[str], str], *, is_open: bool = False
-    ) -> dict[Place, TextNumber]:
-        """Return the fields of strings that hold numbers, if the query may compare them."""
-        return {
-            place: TextNumber.at(
-                self._topic, place, self._json.text_scale(place), option, is_open=is_open
-            )
-            for place in self._places_of_text_numbers(kind)
-        }
-
-    def _places_of_text_numbers(self, kind: Type) -> Iterator[Place]:
-        guess = self._json
-        for place, each in simple_types(kind):
-            is_compared = self._declared.uses.may_compare(name_in_query(place))
-            is_text = each in (pa.string(), MIXED) and not covers(self._declared.places, place)
-            if not (is_compared and is_text):
-                continue
-            has_more_numbers = each == MIXED and guess.surplus_of_numbers(place) > 0
-            if has_more_numbers or guess.has_numbers_in_strings(place):
-                yield place
+        return learns_from
 
     def _warn_of_misspelt(self, found: Type, warn: Callable[[str], None]) -> None:
         for name, similar in misspellings(self._declared.columns, found):
@@ -624,23 +568,7 @@ class Survey:
                     raise InvalidArgument(problem)
                 warn(problem)
 
-    def _with_json_for_query(self, found: Type, warn: Callable[[str], None]) -> Type:
-        """Give the type JSON to each field of no single type that the query uses as JSON."""
-        if not self._declared.json_names:
-            return found
-        for place, kind in list(simple_types(found)):
-            is_open = kind in (UNKNOWN, MIXED) or (
-                kind != JSON and self._json.has_several_types(place)
-            )
-            if is_open and self._declared.is_used_as_json(place):
-                found = with_type_at(found, place, JSON)
-                warn(
-                    f"{self._topic}: {text_of_place(place)} is JSON, in which text has quotes, "
-                    "because the query uses it as JSON"
-                )
-        return found
-
-    def _with_mixed_resolved(
+    def _with_unions_resolved(
         self,
         kind: Type,
         option: Callable[[str], str] | None,
@@ -648,56 +576,53 @@ class Survey:
         *,
         is_for_sql: bool,
     ) -> Type:
-        """Choose a type for each field that has both strings and other values.
+        """Choose a type for each field to which the schemas give both strings and other values.
 
         SQL gets text. `read` must keep the types of the values, so that `write` can restore them.
         """
-        places = [place for place, each in simple_types(kind) if each == MIXED]
-        of_schemas = self._declared.over(self.declared()) if places else NO_FIELDS
-        converted = set(self._places_of_text_numbers(kind)) if is_for_sql else set()
-        for place in (place for place in places if place not in converted):
-            is_guessed = type_at(of_schemas, place) == UNKNOWN
-            if is_for_sql and is_guessed and self._json.type_of_numbers(place) == UNKNOWN:
-                effect = "all of them are text"
-                other = JSON
-            elif is_for_sql:
+        traced = self.traced(kind) if is_for_sql else {}
+        for place, each in simple_types(kind):
+            if each != MIXED or place in traced:
+                continue
+            if is_for_sql:
                 effect = "its numbers are compared as text"
                 other = pa.float64()
-            elif is_guessed:
-                # Other values are shown as text, and their records keep their bytes.
-                kind = with_type_at(kind, place, pa.string())
-                continue
             else:
                 kind = with_type_at(kind, place, JSON)
                 effect = "it is JSON, in which text has quotes"
                 other = pa.string()
             if option is not None:
-                warn(self._several_types(place, effect, option(declaration_of(place, other))))
+                warn(
+                    f"{self._topic}: {text_of_place(place)} has values of several types, so "
+                    f"{effect}; choose one, as with {option(declaration_of(place, other))}"
+                )
         return kind
 
-    def fields(self, known: Type = NO_FIELDS) -> Type:
-        """Return the fields of the schemas and of the JSON objects.
+    def field(self) -> Field:
+        """Return the whole value, as the schemas, the sample and the declarations make it.
 
-        Their types are not `finished`. Raises ClientError.
-
-        A `known` object or list gains the fields of the sample, even if some records have another
-        type in its place.
+        Raises ClientError.
         """
+        summary = with_shapes(self.summary, self._declared.uses.may_look_into)
+        field = decide(self._undecided(), summary).field
+        return field._replace(type=self._declared.over(field.type), declared=self._declared.places)
+
+    def fields(self, known: Type = NO_FIELDS) -> Type:
+        """Return the fields of the schemas and of the JSON objects, without the declared ones.
+
+        Their types are not `finished`. A `known` type counts like that of a JSON Schema.
+        Raises ClientError.
+        """
+        field = self._undecided()
+        field = field._replace(json_schema=common_type(known, field.json_schema))
+        return decide(field, self.summary).field.type
+
+    def _undecided(self) -> Field:
         if not self._count:
             with suppress(HiddenRegistry):  # No record needs a schema yet.
                 self._ask_registry(is_named=False)
-        inferred = self._json.type(reduce(common_type, self._schema_types(is_json=True), known))
-        return self._with_numbers_of_schemas(with_plain_json(self._evolved(), inferred))
-
-    def _with_numbers_of_schemas(self, fields: Type) -> Type:
-        """Keep a schema's number type, unless most records are plain JSON with other values."""
-        for place, kind in simple_types(self._evolved()):
-            is_lost = is_number(kind) and type_at(fields, place) in (MIXED, JSON)
-            if is_lost and self._fitting.total() + self._json.surplus_of_numbers(place) >= 0:
-                fields = with_type_at(
-                    fields, place, common_type(kind, self._json.type_of_numbers(place))
-                )
-        return fields
+        json_schema = reduce(common_type, self._schema_types(is_json=True))
+        return Field(NO_FIELDS, schema=self._evolved(), json_schema=json_schema)
 
     def declared(self) -> Type:
         """Return only the fields of the schemas. Call `fields` first."""
@@ -726,13 +651,6 @@ class Survey:
             self._schema_types(is_json=False),
             NO_FIELDS,
         )
-
-    def inferred(self) -> Type:
-        """Return only the fields of the JSON objects.
-
-        An object is JSON if it has too many names, or if other records have other values there.
-        """
-        return self._json.type(NO_FIELDS)
 
     def _schema_types(self, *, is_json: bool) -> list[Type]:
         chosen = [
@@ -790,14 +708,3 @@ def _is_all_text(data: pa.BinaryArray) -> bool:
         return False
     _, invalid_rows = as_text(data)
     return not invalid_rows
-
-
-def _decoded(decode: Callable[[bytes], Any], payloads: pa.BinaryArray) -> list[Any]:
-    """Decode the payloads, and skip those that fail. The reader reports them later."""
-    found = []
-    for payload in payloads.to_pylist():
-        try:  # noqa: SIM105  # `suppress` would add half to the time.
-            found.append(decode(payload))
-        except Mismatch, BeyondLimit, Unconvertible:
-            pass
-    return found

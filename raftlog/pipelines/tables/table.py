@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, Final
@@ -35,7 +35,6 @@ from .columns import (
 )
 from .decoding import KEPT, Decoder, Reasons
 from .formats.types import VALUE, item_width_max
-from .guessed import LEFT_OUT, GuessedColumns
 from .late_values import ReadAgain
 from .scan import Chunk, Offsets, Scanner, Topic, chunk_limits, count_of
 from .split_keys import SplitKeys
@@ -64,7 +63,6 @@ class TopicTable:
     """A topic with fixed end offsets and columns. It can be read repeatedly, and concurrently."""
 
     value_formats: Sequence[Any] = ()  # The parsed schemas of the values, if they are known.
-    guessed: GuessedColumns | None = None  # The decoder of the values, if a sample has chosen it.
     is_guessing = False  # True if reading may raise ReadAgain.
     may_lack_fields = False  # True if a field that is not in the sample gets no column.
     latest: LatestOffsets | None = None  # Known already if they were needed to choose the types.
@@ -74,10 +72,15 @@ class TopicTable:
         session: Session,
         topic: Topic,
         *,
-        keys: Decoder | GuessedColumns,
-        values: Decoder | GuessedColumns,
+        keys: Decoder,
+        values: Decoder,
+        numbers: Mapping[Place, UsualType] = {},
     ) -> None:
+        """`numbers` are the types with which SQL computes, for fields of text or JSON."""
         self.topic = topic
+        # It gets the records, and what the decoder has made of their values.
+        self.on_decoded: Callable[[pa.RecordBatch, list[pa.Array], Reasons], object] | None = None
+        self._numbers = numbers
         self._session = session
         self._keys = keys
         self._values = values
@@ -104,29 +107,17 @@ class TopicTable:
     @property
     def usual_types(self) -> dict[Place, UsualType]:
         """The types with which SQL computes, for fields of text or JSON."""
-        if self.guessed is None:
-            return {}
-        names = dict(zip(self.guessed.type.names, self._fields, strict=True))
-        return {(names[at[0]], *at[1:]): each for at, each in self.guessed.usual_types.items()}
+        names = dict(zip(self._values.type.names, self._fields, strict=True))
+        return {(names[at[0]], *at[1:]): each for at, each in self._numbers.items()}
 
     @property
     def computed_schema(self) -> pa.Schema:
-        """The schema with the usual types of the fields that a query computes with."""
-        schema = self.schema
-        if self.guessed is not None and self.usual_types:
-            for index, field in enumerate(self.guessed.computed_type):
-                schema = schema.set(index, schema.field(index).with_type(field.type))
-        return schema
+        """The schema in which the numbers that a query computes with have their own types."""
+        return self.schema
 
     def narrowed(self) -> TopicTable:
         """Return a table whose fields have the forms of their usual types. It replaces this one."""
-        if self.guessed is None or not self.usual_types:
-            return self
-        self.guessed.narrow()
-        table = TopicTable(self._session, self.topic, keys=self._keys, values=self.guessed)
-        table.guessed = self.guessed
-        table.latest = self.latest
-        return table
+        return self
 
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
         """Yield the rows in the order of each partition.
@@ -157,6 +148,8 @@ class TopicTable:
         """Return one row for each record of a Scanner. Raises ClientError."""
         (keys,), key_problems = self._keys.decode(raw)
         values, value_problems = self._values.decode(raw)
+        if self.on_decoded is not None:
+            self.on_decoded(raw, values, value_problems)
         times_ms = raw["timestamp_ms"].to_numpy()
         odd_times = np.flatnonzero(~_has_time(times_ms) & (times_ms != NO_TIME)).tolist()
         time_problems = {
@@ -303,9 +296,10 @@ class Misfits:
 
     def __str__(self) -> str:
         records = "1 record does" if self.count == 1 else f"{self.count:,} records do"
-        # Another query would not have this error.
-        hint = "" if LEFT_OUT in self._first else f"; see {self._columns}"
-        return f"{self._topic}: {records} not fit the columns{hint}. The first is in {self._first}"
+        return (
+            f"{self._topic}: {records} not fit the columns; see {self._columns}. "
+            f"The first is in {self._first}"
+        )
 
 
 def progress_of(topic: Topic, completed: int, total: int) -> Progress:

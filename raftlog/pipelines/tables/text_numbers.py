@@ -1,32 +1,34 @@
-"""Numbers that records hold in strings, as after `produce --csv`.
+"""The numbers in a column of text or JSON, as after `produce --csv`.
 
-The column stays text, and each use that needs a size gets an exact number. A query is refused
-where the strings may also be codes or versions, because only the user can tell.
+The column keeps all values, and each use that needs a number gets one. Whatever spells a number
+computes as that number, a word for no value is null, and any other word fails the query.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import pyarrow as pa
-import pyarrow.compute as pc
+from pyarrow import types
 
 from raftlog.clients.connection.errors import InvalidArgument
-from raftlog.clients.records.formats.values import NULL_WORDS
+from raftlog.clients.records.formats.values import NULL_WORDS, parsed
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 
 from .declared import Wanted
-from .formats.inference import Guess
 from .formats.misfits import declaration_of
-from .formats.types import DECIMAL_DIGITS_MAX
-from .query_uses import name_in_query
+from .formats.respelling import text_of_scalar
+from .formats.rule import AMONG_NUMBERS, number_type
+from .formats.simple_values import SPELLED_NUMBER
+from .formats.summary import NOTHING, NUMBERS, SPELLING_NUMBERS, Form, Summary
+from .formats.types import DECIMAL_DIGITS_MAX, JSON
+from .query_uses import TableUses, name_in_query
 from .usual_types import UsualType
 
-SCALE_MAX: Final = 24  # It leaves 14 digits before the point.
 OPEN_SCALE: Final = 9  # The least scale for a table that gets further rows.
-WHOLE: Final = r"-?(0|[1-9][0-9]*)"
+DOUBLE: Final = f"{SPELLED_NUMBER.pattern}|NaN|-?Infinity"
 
 
 class NumbersInText(InvalidArgument):
@@ -39,14 +41,19 @@ class NumbersInText(InvalidArgument):
         )
 
 
+def as_text_warning(table: str, place: Place) -> str:
+    return (
+        f"{table}: {text_of_place(place)} has numbers and other values, "
+        "which this query compares as text; try_cast takes the numbers"
+    )
+
+
 @dataclass(eq=False)
 class TextNumber(UsualType):
-    """A field of strings that a query may compare as numbers."""
+    """A field of text or JSON whose summary has numbers."""
 
-    scale: int = 0
-    is_certain: bool = True  # If False, a query that needs the numbers is refused.
     may_narrow: bool = False  # True if the reader can make it a number in the whole query.
-    problem: str = ""  # The text of that refusal.
+    problem: str = ""  # The refusal of a query that would compare its numbers as text.
     misfit: str = ""  # What follows a value that is no number, in its error.
 
     @classmethod
@@ -54,59 +61,99 @@ class TextNumber(UsualType):
         cls,
         topic: str,
         place: Place,
-        scale: int | None,
+        summary: Summary,
         option: Callable[[str], str],
         *,
+        is_json: bool = False,
         is_open: bool = False,
     ) -> TextNumber:
-        """`scale` is None if the strings may be codes. `is_open` leaves room for more digits."""
-        digits = min(max(scale or 0, OPEN_SCALE * is_open), SCALE_MAX)
+        """`is_open` leaves room for digits that the summary does not have."""
+        name, has_words, is_text = traits_of(summary, is_open=is_open)
         return cls(
-            f"decimal({DECIMAL_DIGITS_MAX},{digits})" if digits else "hugeint",
-            pattern=rf"\s*{WHOLE}(\.[0-9]{{0,{digits}}}0*)?\s*",
-            scale=digits,
-            is_certain=scale is not None,
+            name,
+            is_json,
+            _pattern_of(name, is_open=is_open),
+            has_words,
+            is_text,
             problem=str(NumbersInText(topic, place, option)),
             misfit=(
-                f" in {text_of_place(place)} of {topic} is no plain number like the other values; "
-                f"use try_cast, or give {option(declaration_of(place, pa.string()))} for text"
+                f" in {text_of_place(place)} of {topic} is no number; use try_cast to leave such "
+                f"values out, or give {option(declaration_of(place, pa.string()))} for text"
             ),
+        )
+
+    @classmethod
+    def in_file(cls, file: str, place: Place, summary: Summary, *, is_json: bool) -> TextNumber:
+        """Like `at`, for a local file. No option declares its types."""
+        name = text_of_place(place)
+        return replace(
+            cls.at(file, place, summary, str, is_json=is_json),
+            may_narrow=True,
+            problem=as_text_warning(file, place),
+            misfit=f" in {name} of {file} is no number; use try_cast to leave such values out",
         )
 
     @property
     def as_computed(self) -> str:
-        return self.number_of("_0")
-
-    def number_of(self, value: str) -> str:
-        """Return SQL for the number. It is null for a word such as `n/a`, and fails for others."""
         words = ", ".join(f"'{word}'" for word in sorted(NULL_WORDS))
         misfit = self.misfit.replace("'", "''")
+        text = self.as_text
+        is_number = f"regexp_full_match({text}, '{self.pattern}')"
+        if self.name == "double":  # The cast makes 1e400 infinite.
+            is_number += f" and (isfinite(try_cast({text} as double)) or {text} !~ '.*[0-9].*')"
         return (
-            f"case when regexp_full_match({value}, '{self.pattern}') then {value}::{self.name} "
-            f"when lower(trim({value})) not in ({words}) "
-            f"then error(to_json(left({value}, 100)) || '{misfit}') end"
+            f"case when {is_number} then {text}::{self.name} "
+            f"when lower(trim({text}, E' \\t\\r\\n')) not in ({words}) "
+            f"then error(to_json(left({text}, 100)) || '{misfit}') end"
         )
 
     def stop_tracing(self) -> None:
-        self.form = "number"
+        """A word must not fail a query that needs no number, such as SUMMARIZE."""
+        needs_numbers = self.is_compared or not self.has_words
+        self.form = "number" if needs_numbers and not self.is_text else "text"
 
     def check(self) -> None:
-        is_possible = self.form == "traced" or (self.form == "number" and self.may_narrow)
-        if not is_possible or (self.is_used and not self.is_certain):
+        is_lost = self.form == "text" and self.is_compared and not self.is_text
+        if is_lost or (self.form == "number" and not self.may_narrow):
             raise InvalidArgument(self.problem)
 
     @property
     def is_used(self) -> bool:
         return self.is_computed or self.is_sorted
 
-    def scale_for(self, texts: pa.Array) -> int:
-        """Return the scale that also holds the numbers among these strings."""
-        if texts.type != pa.string():
-            return self.scale
-        pattern = rf"^\s*{WHOLE}\.[0-9]{{{self.scale},{SCALE_MAX - 1}}}[1-9]0*\s*$"
-        longer = texts.filter(pc.match_substring_regex(texts, pattern)).to_pylist()
-        fractions = (text.strip().partition(".")[2].rstrip("0") for text in longer)
-        return min(max(map(len, fractions), default=self.scale), SCALE_MAX)
+
+def traits_of(summary: Summary, *, is_open: bool = False) -> tuple[str, bool, bool]:
+    """Return all that a query takes from a summary: `name`, `has_words` and `is_text`."""
+    forms = summary.forms
+    scale = max(summary.scale, OPEN_SCALE * is_open)
+    kind = number_type(summary)
+    if forms & {Form.FRACTION, Form.NOT_FINITE} and kind in (None, pa.float64()):
+        name = "double"
+    elif Form.INTEGER in forms and kind == pa.int64() and not is_open:
+        name = "bigint"
+    elif summary.whole_digits + scale > DECIMAL_DIGITS_MAX:
+        name = "double"
+    else:  # Strings often hold money, and sums of doubles are not exact.
+        name = f"decimal({DECIMAL_DIGITS_MAX},{scale})" if scale else "hugeint"
+    has_words = not forms <= AMONG_NUMBERS | {Form.CODE}
+    return name, has_words, not forms & NUMBERS and not forms <= AMONG_NUMBERS
+
+
+def _pattern_of(name: str, *, is_open: bool) -> str:
+    """Return the numbers that a cast would not round. Only a summary vouches for an exponent."""
+    if name == "double":
+        return DOUBLE
+    scale = int(name.partition(",")[2].rstrip(")") or 0)
+    digits = f"[0-9]{{1,{scale}}}0*" if scale else "0+"
+    plain = rf"[0-9]+\.?|[0-9]*\.{digits}"
+    exponent = r"|([0-9]+\.?[0-9]*|\.[0-9]+)[eE][+-]?[0-9]{1,9}"
+    return rf" *[+-]?({plain}{'' if is_open else exponent}) *"
+
+
+def needs_tracing(place: Place, summary: Summary, uses: TableUses) -> bool:
+    """True if a query must convert a field of text. Strings may be ids, unless it compares them."""
+    is_compared = uses.may_compare(name_in_query(place))
+    return bool(summary.forms & (SPELLING_NUMBERS if is_compared else NUMBERS))
 
 
 def text_numbers_of(
@@ -116,10 +163,31 @@ def text_numbers_of(
     found: dict[Place, TextNumber] = {}
     for name in sorted(guessed & {*rows.column_names}):
         if rows[name].type == pa.string() and wanted.uses.may_compare(name_in_query((name,))):
-            guess = Guess()
-            guess.add(rows[name].drop_null().to_pylist())
-            if guess.has_numbers_in_strings(()):
+            summary = NOTHING.with_cells(rows[name].combine_chunks())
+            if summary.forms & SPELLING_NUMBERS:
                 found[name,] = TextNumber.at(
-                    topic, (name,), guess.text_scale(()), wanted.option, is_open=is_open
+                    topic, (name,), summary, wanted.option, is_open=is_open
                 )
     return found
+
+
+def with_one_spelling(array: pa.Array, place: Place) -> pa.Array:
+    """Give equal numbers in a field of JSON the same text, so that they are one group."""
+    if not place:
+        coded = array.storage.dictionary_encode()
+        texts = [
+            text_of_scalar(parsed(text)) if text[0] in "-0123456789" else text
+            for text in coded.dictionary.to_pylist()
+        ]
+        return pa.array(texts, pa.string()).take(coded.indices).cast(JSON)
+    if types.is_struct(array.type):
+        parts = array.flatten()
+        index = array.type.get_field_index(place[0])
+        parts[index] = with_one_spelling(parts[index], place[1:])
+        return pa.StructArray.from_arrays(parts, fields=list(array.type), mask=array.is_null())
+    if not types.is_list(array.type):
+        return array
+    items = with_one_spelling(array.values, place[1:])
+    return pa.Array.from_buffers(
+        array.type, len(array), array.buffers()[:2], offset=array.offset, children=[items]
+    )

@@ -1,23 +1,10 @@
-"""The type that most values of a field have, in a column that also keeps the other values."""
+"""The type of the numbers in a column of text or JSON, with which SQL computes."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
-from decimal import Decimal, InvalidOperation
-from typing import Final, Literal
-
-import pyarrow as pa
-from pyarrow import types
-
-from raftlog.clients.records.schemas.declared_types import Place, text_of_place
-
-from .formats.misfits import declaration_of
-from .formats.types import DECIMAL_DIGITS_MAX, JSON, Type
-
-JSON_INTEGER: Final = r"\s*-?(0|[1-9][0-9]*)\s*"
-JSON_NUMBER: Final = r'\s*(-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?|"NaN"|"-?Infinity")\s*'
+from typing import Literal
 
 
 @dataclass(eq=False)
@@ -27,6 +14,8 @@ class UsualType:
     name: str  # DuckDB's name for the type.
     is_json: bool = False
     pattern: str | None = None  # The values of this type. A cast alone would round others.
+    has_words: bool = False  # Some values are neither numbers nor words for no value.
+    is_text: bool = False  # All values are strings, and `min` and `max` must return one of them.
     # A field that can't be traced through the query has one type in all its uses.
     form: Literal["traced", "number", "text"] = "traced"
     is_compared: bool = False  # The query seems to sort a column of this name, or compute with it.
@@ -41,19 +30,6 @@ class UsualType:
         """False if no conversion depends on it, so that a tracer may lose track of it."""
         return True
 
-    @classmethod
-    def of(cls, kind: Type, *, is_json: bool, may_quote: bool = False) -> UsualType:
-        """With `may_quote`, a number in a string counts too. For a decimal it always does."""
-        name, pattern = {
-            pa.bool_(): ("boolean", "true|false"),
-            pa.int64(): ("bigint", JSON_INTEGER),
-        }.get(kind, ("double", JSON_NUMBER))
-        if types.is_decimal(kind):
-            name = f"decimal({kind.precision},{kind.scale})"
-            pattern = JSON_NUMBER if kind.scale else JSON_INTEGER
-            may_quote = True
-        return cls(name, is_json, f'"?({pattern})"?' if may_quote else pattern)
-
     def stop_tracing(self) -> None:
         self.form = "number" if self.is_json or self.is_compared else "text"
 
@@ -63,33 +39,6 @@ class UsualType:
     def forget_uses(self) -> None:
         self.is_computed = self.form == "number"
         self.is_sorted = self.is_in_result = False
-
-    def warning_for_copy(self, place: Place, option: Callable[[str], str]) -> str:
-        kind = {"bigint": pa.int64(), "boolean": pa.bool_()}.get(self.name, pa.float64())
-        state = "has values of several types, so it is JSON" if self.is_json else "is text"
-        fix = option(declaration_of(place, kind))
-        return f"{text_of_place(place)} {state} in the result; choose a type, as with {fix}"
-
-    @property
-    def has_spellings(self) -> bool:
-        """True if the JSON of equal numbers may differ, as in `10` and `10.0`."""
-        may_differ = self.name != "boolean" and self.pattern != JSON_INTEGER
-        return self.is_json and self.form == "traced" and may_differ
-
-    def spelling_of(self, text: str) -> str:
-        """Return the JSON of a number as this type writes it. Other values stay as they are."""
-        if not re.fullmatch(self.pattern or "", text):
-            return text
-        try:
-            number = Decimal(text.strip('"'))
-        except InvalidOperation:
-            return text
-        if self.name == "double" or abs(number.adjusted()) > DECIMAL_DIGITS_MAX:
-            spelling = repr(float(number))
-        else:
-            scale = self.name.partition(",")[2].rstrip(")") or 0
-            spelling = f"{number:.{scale}f}"
-        return spelling if number.is_finite() and Decimal(spelling) == number else text
 
     @property
     def as_text(self) -> str:
@@ -106,11 +55,8 @@ class UsualType:
         """SQL for the value `_0` in this type. It is null for a value of another type."""
         if self.pattern is None:
             return f"try_cast(_0 as {self.name})"
-        cast = f"""try_cast(trim(_0::varchar, '"') as {self.name})"""
-        fits = f"regexp_full_match(_0::varchar, '{self.pattern}')"
-        if self.name == "double":  # The cast makes 1e400 infinite.
-            fits += f""" and (isfinite({cast}) or contains(_0::varchar, '"'))"""
-        return f"case when {fits} then {cast} end"
+        is_number = f"regexp_full_match({self.as_text}, '{self.pattern}')"
+        return f"case when {is_number} then try_cast({self.as_text} as {self.name}) end"
 
 
 def fall_back(fields: Sequence[UsualType]) -> bool:
@@ -124,22 +70,3 @@ def fall_back(fields: Sequence[UsualType]) -> bool:
     for usual in texts:
         usual.form = "text"
     return bool(texts)
-
-
-def respelled(array: pa.Array, place: Place, usual: UsualType) -> pa.Array:
-    """Give equal numbers at a place the same JSON, so that they are one group."""
-    if not place:
-        coded = array.storage.dictionary_encode()
-        texts = pa.array(map(usual.spelling_of, coded.dictionary.to_pylist()), pa.string())
-        return texts.take(coded.indices).cast(JSON)
-    if types.is_struct(array.type):
-        parts = array.flatten()
-        index = array.type.get_field_index(place[0])
-        parts[index] = respelled(parts[index], place[1:], usual)
-        return pa.StructArray.from_arrays(parts, fields=list(array.type), mask=array.is_null())
-    if not types.is_list(array.type):
-        return array
-    items = respelled(array.values, place[1:], usual)
-    return pa.Array.from_buffers(
-        array.type, len(array), array.buffers()[:2], offset=array.offset, children=[items]
-    )

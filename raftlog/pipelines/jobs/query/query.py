@@ -328,7 +328,11 @@ class Query:
         usual_types: Mapping[Place, UsualType],
     ) -> None:
         """Set where the rows of one of the `tables` are, and the columns that the query sees."""
-        self.is_bound = self.is_bound and columns == self._table_rows[name].schema
+        self.is_bound = (
+            self.is_bound
+            and columns == self._table_rows[name].schema
+            and _traits_of(usual_types) == _traits_of(self._usual_types[name])
+        )
         self._table_rows[name] = empty_table(columns)
         self._stored[name] = rows
         self._usual_types[name] = usual_types
@@ -425,7 +429,7 @@ class Query:
         """Refuse to give other results than an earlier release did for numbers in strings."""
         for table in self._table_rows if self._way_to_numbers else ():
             for place, usual in self._usual_types[table].items():
-                if isinstance(usual, TextNumber) and usual.is_used:
+                if isinstance(usual, TextNumber) and usual.is_used and not usual.has_words:
                     raise InvalidArgument(
                         f"the query has compared the numbers in {text_of_place(place)} of {table} "
                         f"as text; {self._way_to_numbers}"
@@ -796,6 +800,10 @@ class Query:
             raise ClientError(f"the query fails: {_reason_of(error)}") from None
         rows = rows.rename_columns(self._selected.names).select(self.schema.names)
         return cast_rows(rows, self.schema)
+
+
+def _traits_of(usual_types: Mapping[Place, UsualType]) -> object:
+    return {at: (each.name, each.has_words, each.is_text) for at, each in usual_types.items()}
 
 
 def _memory_limit(options: Options) -> int:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
+from msgspec.structs import replace
 
-from raftlog.clients.connection.errors import ClientError, InvalidArgument
-from raftlog.clients.records.record_reader.reader import Events
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.codec import Part
 from raftlog.clients.records.schemas.conversion import subject_of
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
@@ -20,18 +21,19 @@ from raftlog.pipelines.jobs.fields.watch import places_of
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss
 from raftlog.pipelines.tables.client import TableClient
-from raftlog.pipelines.tables.columns import ERROR, KEY, OFFSET, PARTITION
+from raftlog.pipelines.tables.columns import ERROR, KEY, OFFSET, PARTITION, RAW_VALUE
 from raftlog.pipelines.tables.decoding import Decoder, null_word_warner
 from raftlog.pipelines.tables.formats.misfits import declaration_of
 from raftlog.pipelines.tables.formats.places import Places, covers, simple_types, type_at, values_at
+from raftlog.pipelines.tables.formats.rule import AMONG_NUMBERS
 from raftlog.pipelines.tables.formats.shapes import NO_SKIPS
+from raftlog.pipelines.tables.formats.summary import NOTHING, Summary
 from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
 from raftlog.pipelines.tables.origin import Origin, binary_format
 from raftlog.pipelines.tables.query_uses import name_in_query
-from raftlog.pipelines.tables.sampling import sample_of
-from raftlog.pipelines.tables.scan import Scanner, Topic
+from raftlog.pipelines.tables.scan import Topic
 from raftlog.pipelines.tables.table import TopicTable
-from raftlog.pipelines.tables.text_numbers import TextNumber
+from raftlog.pipelines.tables.text_numbers import TextNumber, needs_tracing, traits_of
 
 from .options import Options
 from .output import Reasons
@@ -89,15 +91,12 @@ class Source:
             for each in self._table.schema
             if query.may_use(each.name) or each.name in (PARTITION, OFFSET)
         )
-        self._stored_numbers = self.types.numbers
         self._numbers = self._text_numbers()
         query.bind(self.schema, self._numbers)
-        self._keep_numbers()
         fields = self.types.fields
         self._uses = Uses(query, self.schema)
         self._skips = self._uses.skips(fields)
         self._open_table()
-        self._check_mixed_text()
         self.chunk_limits = self._table.rows_max, self._table.part_bytes
 
         self._named = [
@@ -130,68 +129,64 @@ class Source:
             if not covers(accepted, place) and self._uses.names(fields, place)
         )
 
-    def _check_mixed_text(self) -> None:
-        """Refuse to compare text that has had other values. Later ones may all be numbers."""
-        for place, kind in simple_types(self.types.fields):
-            is_text = kind == MIXED and place not in self._numbers
-            is_guessed_text = is_text and not covers(self._declared.places, place)
-            if is_guessed_text and self._query.wanted.uses.may_compare(name_in_query(place)):
-                as_numbers = self._advice(declaration_of(place, pa.float64()))
-                as_text = self._advice(declaration_of(place, pa.string()))
-                raise InvalidArgument(
-                    f"{self._topic.name}: {text_of_place(place)} has both strings and other "
-                    "values, which would be compared as text. "
-                    f"For numbers, give {as_numbers}; for text, give {as_text}"
-                )
-
     def _text_numbers(self) -> dict[Place, TextNumber]:
-        """Return the fields of numbers in strings: the stored ones, and those of a new sample."""
-        fields = self.types.fields
-        uses = self._query.wanted.uses
-        strings = {place for place, kind in simple_types(fields) if kind in (pa.string(), MIXED)}
-        stored = {
-            place: TextNumber.at(self._topic.name, place, scale, self._advice)
-            for place, scale in self.types.numbers or ()
-            if place in strings
-        }
-        others = map(name_in_query, strings - stored.keys())
-        if self.is_text or not any(map(uses.may_compare, others)):
-            return stored
-        topic = self._client.find(self._topic.name)
-        _, values = self._client.surveys(topic, self._readable_registry, is_named=False)
-        values.declare(self._declared)
-        with closing(Scanner(self._client.session(), topic, Events())) as scanner:
-            for raw in sample_of(scanner, topic.offsets, self._options.sample):
-                values.add(raw)
-        return stored if values.has_schemas else values.text_numbers(fields, self._advice) | stored
+        """Return the fields of text or JSON that the query converts."""
+        found = {}
+        for place, summary in (self.types.summaries or {}).items():
+            kind = type_at(self.types.fields, place)
+            if kind in (pa.string(), MIXED, JSON):
+                found[place] = TextNumber.at(
+                    self._topic.name, place, summary, self._advice, is_json=kind == JSON
+                )
+        return found
 
-    def _keep_numbers(self) -> None:
-        """Note the fields that the bound query converts. A stored query needs consent for that."""
-        self._numbers = {place: each for place, each in self._numbers.items() if each.is_used}
-        if not self._numbers:
+    @cached_property
+    def _watched(self) -> list[Place]:
+        """The fields of text or JSON in which a value may change how the query computes."""
+        may_compare = self._query.wanted.uses.may_compare
+        is_plain = not self.types.forms["value"].has_schemas
+        return [
+            place
+            for place, kind in simple_types(self.types.fields)
+            if place not in self.types.undecided and not covers(self._declared.places, place)
+            if place in self._numbers
+            or (is_plain and kind in (pa.string(), MIXED) and may_compare(name_in_query(place)))
+        ]
+
+    def _check_texts(self, rows: pa.RecordBatch) -> None:
+        """Raise Widened if the query must compute otherwise with the numbers in these texts."""
+        stored = self.types.summaries
+        # A field without a summary has had only words.
+        default = NOTHING if stored is None else Summary.of_type(pa.string())
+        changed = {}
+        for place in self._watched if len(rows) else ():
+            known = (stored or {}).get(place, default)
+            cells = values_at(rows[self.types.fields.get_field_index(place[0])], place[1:])
+            seen = NOTHING.with_cells(cells)
+            number = self._numbers.get(place)
+            if number is not None and number.is_computed and not number.has_words:
+                seen = replace(seen, forms=seen.forms & AMONG_NUMBERS)  # A word fails its record.
+            is_new = number is None or traits_of(known | seen) != traits_of(known)
+            if is_new and needs_tracing(place, known | seen, self._query.wanted.uses):
+                changed[place] = known | seen
+        if stored is None:
+            self._ask_for_numbers([at for at in changed if changed[at].forms <= AMONG_NUMBERS])
+        if changed or (stored is None and self._watched and len(rows)):
+            raise Widened(self.types._replace(summaries={**(stored or {}), **changed}))
+
+    def _ask_for_numbers(self, places: list[Place]) -> None:
+        """A query that has compared these numbers as text needs consent to change its results."""
+        if not places or not self._options.target:
             return
-        if self.types.numbers is None and self._options.target:
-            names = ", ".join(sorted(map(text_of_place, self._numbers)))
-            as_text = self._advice(declaration_of(min(self._numbers), pa.string()))
-            stop = PossibleLoss(
-                f"the query has compared the numbers in {names} as text. To compare them as "
-                f"numbers in further records, start it again{self._options.after_edit}. "
-                f"For text, give {as_text}"
-            )
-            event = event_of(str(self._topic.id), self._query.fingerprint, "numbers", names)
-            self._options.require(Incident(event, question="change"), stop)
-        scales = sorted((place, each.scale) for place, each in self._numbers.items())
-        self.types = self.types._replace(numbers=tuple(scales))
-
-    def _check_scales(self, rows: pa.RecordBatch) -> None:
-        """Raise Widened if the numbers in strings need other scales than the stored ones."""
-        index_of = self.types.fields.get_field_index
-        scales = tuple(
-            (at, each.scale_for(values_at(rows[index_of(at[0])], at[1:])))
-            for at, each in sorted(self._numbers.items())
+        names = ", ".join(sorted(map(text_of_place, places)))
+        as_text = self._advice(declaration_of(min(places), pa.string()))
+        stop = PossibleLoss(
+            f"the query has compared the numbers in {names} as text. To compare them as "
+            f"numbers in further records, start it again{self._options.after_edit}. "
+            f"For text, give {as_text}"
         )
-        if scales and scales != self._stored_numbers:
-            raise Widened(self.types._replace(numbers=scales))
+        event = event_of(str(self._topic.id), self._query.fingerprint, "numbers", names)
+        self._options.require(Incident(event, question="change"), stop)
 
     def _open_table(self) -> None:
         self._keys = self._decoder("key", self.types)
@@ -247,7 +242,7 @@ class Source:
         self._check_gone((name,) for name in dropped)
         if len(surprising := self._surprising(raw, rows)):
             self._learn(surprising)
-        self._check_scales(rows)
+        self._check_texts(rows)
         if self.types.gone is None and len(raw):
             raise Widened(self.types._replace(gone=frozenset()))  # Any further loss is new.
 
@@ -270,7 +265,7 @@ class Source:
         has_first_value = any(each.null_count < len(each) for each in undecided)
         if has_first_value or self._schema_count != known_count:
             return raw
-        return raw.filter(rows[ERROR].is_valid()) if rows[ERROR].null_count < len(raw) else raw[:0]
+        return raw.filter(pc.or_(rows[ERROR].is_valid(), rows[RAW_VALUE].is_valid()))
 
     def _learn(self, raw: pa.RecordBatch) -> None:
         """Raise Widened if other types hold more of these records."""
@@ -280,7 +275,7 @@ class Source:
         )
         values.declare(self._declared)
         values.is_structured = True
-        widening = Widening(self.types, self._uses, self._declared.places, self._options)
+        widening = Widening(self.types, self._uses, self._declared, self._options)
         if not self.is_text:
             values.add(raw)
             widening.add_survey(values, self._skips)
@@ -299,7 +294,7 @@ class Source:
         while not self.is_text and widening.types != tried:
             tried = widening.types
             _, reasons = self._decoder("value", tried).decode(raw)
-            widening.add_misfits(reasons.values())
+            widening.add_schemas(reasons.values())
         if widening.types != self.types:
             raise Widened(widening.types)
 

@@ -10,7 +10,7 @@ import base64
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import pyarrow as pa
@@ -21,7 +21,10 @@ from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.tables.changes.newer_records import has_newer_records, records_by_columns
 from raftlog.pipelines.tables.client import NO_REGISTRY, TableClient
 from raftlog.pipelines.tables.columns import KEY, OF_RECORD, distinct
+from raftlog.pipelines.tables.formats import summary
 from raftlog.pipelines.tables.formats.places import Places, parts_of, simple_types, type_at
+from raftlog.pipelines.tables.formats.rule import Source
+from raftlog.pipelines.tables.formats.summary import Summary
 from raftlog.pipelines.tables.formats.types import UNKNOWN, Type
 from raftlog.pipelines.tables.sampling import Survey, sample_of
 from raftlog.pipelines.tables.scan import Scanner, Topic, count_of
@@ -33,9 +36,6 @@ from .step_header import tail_of
 
 TYPES_BYTES_MAX: Final = 3600  # Kafka takes 4,096 bytes of metadata with an offset.
 CAPTURED_ROWS: Final = ("before", "after")  # The fields of a captured table's events.
-
-
-type Scales = tuple[tuple[Place, int], ...]
 
 
 class Form(NamedTuple):
@@ -52,9 +52,9 @@ class SourceTypes(NamedTuple):
     undecided: Places  # These fields are strings only because they have had no value.
     # The fields that new records lack, and whose loss is accepted. Earlier releases did not say.
     gone: Places | None
-    # The fields of strings that the query compares as numbers, with their scales. Earlier releases
-    # did not say, and compared them as text.
-    numbers: Scales | None = ()
+    # The fields of text or JSON that the query converts. Releases before 0.9.0 did not say, and
+    # compared numbers in strings as text.
+    summaries: Mapping[Place, Summary] | None = {}
 
     @classmethod
     def of(cls, text: str) -> SourceTypes:
@@ -66,20 +66,33 @@ class SourceTypes(NamedTuple):
             msgspec.json.decode(schema.metadata[b"forms"], type=dict[str, Form]),
             msgspec.json.decode(schema.metadata.get(b"undecided", b"[]"), type=Places),
             msgspec.json.decode(schema.metadata.get(b"gone", b"null"), type=Places | None),
-            msgspec.json.decode(schema.metadata.get(b"numbers", b"null"), type=Scales | None),
+            _summaries_in(schema.metadata),
         )
 
     @property
     def text(self) -> str:
+        summaries = sorted((at, each.to_json()) for at, each in (self.summaries or {}).items())
         facts = {
             "forms": self.forms,
             "undecided": self.undecided,
             "gone": self.gone,
-            "numbers": self.numbers,
+            "summaries": None if self.summaries is None else summaries,
         }
         metadata = {name: msgspec.json.encode(each, order="sorted") for name, each in facts.items()}
         schema = pa.schema([pa.field(KEY, self.key), *self.fields], metadata)
         return base64.b64encode(zlib.compress(schema.serialize(), 9)).decode()
+
+
+def _summaries_in(facts: Mapping[bytes, bytes]) -> dict[Place, Summary] | None:
+    if (text := facts.get(b"summaries", b"null")) != b"null":
+        stored = msgspec.json.decode(text, type=list[tuple[Place, Any]])
+        return {place: Summary.from_json(each) for place, each in stored}
+    if (text := facts.get(b"numbers", b"null")) == b"null":
+        return None
+    # 0.9.0 stored only the scales of the numbers in strings.
+    scales = msgspec.json.decode(text, type=list[tuple[Place, int]])
+    forms = frozenset({summary.Form.QUOTED_INTEGER})
+    return {place: Summary(forms, scale=scale) for place, scale in scales}
 
 
 def choose_types(
@@ -101,7 +114,6 @@ def choose_types(
         values.add(raw)
         keys.add(raw)
         captured += [events.take([len(events) - 1]) for _, events in records_by_columns(raw)]
-    values.end_sample()
     if values.lacks_schemas and options.registry != NO_REGISTRY:
         raise InvalidArgument(
             f"{topic.name}: the values seem to have a schema that no registry has; name their "
@@ -109,18 +121,19 @@ def choose_types(
         )
     if values.is_empty and not (values.fields().num_fields or query.wanted.declaration):
         return None
-    guessed = {name for name in values.inferred().names if (name,) not in declared.columns}
+    guessed = {name for name in values.summary.fields if (name,) not in declared.columns}
     if values.record_count < count_of(topic.offsets) and any(map(query.may_use, guessed)):
         # A single 1.5 among the integers of the backlog needs another type.
-        values.cover(scanner, Cut(topic.offsets), partial(client.retained, topic), is_for_sql=True)
+        values.cover(scanner, Cut(topic.offsets), partial(client.retained, topic))
 
-    kind = values.decoder(option=query.wanted.option, is_for_sql=True, warn=warn).usual_kind
+    kind = values.decoder(option=query.wanted.option, is_for_sql=True, warn=warn).type
     forms = {"value": Form(values.whole() is not None, values.has_schemas)}
     # Without keys in the sample, later ones are most likely text.
-    key = pa.string() if keys.is_empty and not keys.fields() else keys.decoder().usual_kind[0].type
+    key = pa.string() if keys.is_empty and not keys.fields() else keys.decoder().type[0].type
     forms["key"] = Form(not keys.has_schemas, keys.has_schemas)
+    traced = values.traced(kind)
     if forms["value"].is_whole:
-        return SourceTypes(key, kind, forms, frozenset(), frozenset()).text
+        return SourceTypes(key, kind, forms, frozenset(), frozenset(), traced).text
     named = [place for place in captured_columns(kind) if query.has_word(place[1])]
     gone = {at for raw in captured for at in dropped_columns(client, topic.name, raw, named)}
     gone |= values.removed() | {(*each.outer, each.old) for each in values.renamings()}
@@ -141,6 +154,7 @@ def choose_types(
             forms,
             frozenset(place for place in undecided if type_at(fields, place) == pa.string()),
             frozenset(place for place in gone if type_at(fields, place) != UNKNOWN),
+            {place: each for place, each in traced.items() if place[0] in fields.names},
         ).text
 
     text = stored(query.may_use)
@@ -151,7 +165,17 @@ def choose_types(
 
 def undecided_in(kind: Type, survey: Survey) -> Places:
     """Return the fields that have had only nulls, or words such as `n/a`."""
-    return survey.undecided(kind) | {place for place, each in simple_types(kind) if each == UNKNOWN}
+    field = survey.field()
+    return frozenset(
+        place
+        for place, each in simple_types(kind)
+        if each == UNKNOWN
+        or (
+            each == pa.string()
+            and field.source(place) == Source.GUESSED
+            and field.summary.at(place).forms <= summary.NO_VALUES
+        )
+    )
 
 
 def captured_columns(kind: Type) -> set[Place]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache, partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -44,14 +44,19 @@ from raftlog.pipelines.tables.changes.open_decimals import NUMERIC_TEXT, too_nar
 from raftlog.pipelines.tables.changes.parsing import ChangeParser, horizon_after, obstacle
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.columns import ERROR, KEY, OFFSET, PARTITION, TIMESTAMP
-from raftlog.pipelines.tables.decoding import null_word_warner
+from raftlog.pipelines.tables.decoding import Decoder, null_word_warner
 from raftlog.pipelines.tables.formats.nested_casts import cast_rows
 from raftlog.pipelines.tables.formats.places import new_places
 from raftlog.pipelines.tables.late_values import ReadAgain
 from raftlog.pipelines.tables.query_uses import name_in_query
 from raftlog.pipelines.tables.scan import Topic
 from raftlog.pipelines.tables.table import TopicTable
-from raftlog.pipelines.tables.text_numbers import NumbersInText, TextNumber, text_numbers_of
+from raftlog.pipelines.tables.text_numbers import (
+    NumbersInText,
+    TextNumber,
+    text_numbers_of,
+    traits_of,
+)
 from raftlog.pipelines.tables.unpacking import unpack
 from raftlog.pipelines.tables.usual_types import UsualType
 
@@ -146,13 +151,22 @@ class TableRows:
         return len(outdated)
 
 
+class Choice(NamedTuple):
+    """The columns that the records of a table have needed so far."""
+
+    table: TopicTable
+    values: Decoder
+    traits: object  # How the query computes with its text.
+    surprises: list[bool]  # For each decoded batch: True if it may need other columns.
+
+
 class LatestRecords(TableRows):
     """The last record of each key in each partition, and all records without a key."""
 
     def begin(self, definition: Definition | None) -> None:
         self._find_registry = cache(partial(self._client.registry, self._options.registry))
         self._samples: list[pa.RecordBatch] = []  # The records that have decided the types.
-        self._decoder = self._decoder_for([])
+        self._choice = self._choice_for([])
         self.apply(unpack([]))
 
     def apply(self, raw: pa.RecordBatch) -> None:
@@ -172,33 +186,32 @@ class LatestRecords(TableRows):
         self.deletes.append(versions.filter(pc.invert(is_row)))
 
     def _decoded(self, raw: pa.RecordBatch, *, is_superseded: bool = False) -> pa.RecordBatch:
-        columns = self._decoder.guessed
-        assert columns is not None
-        schema_count = columns.schema_count
-        rows = self._decoder.decoded(raw)
-        is_known = self._samples and columns.schema_count == schema_count
-        while self._learns_from(
-            raw.filter(rows[ERROR].is_valid()) if is_known else raw, is_superseded=is_superseded
-        ):
-            rows = self._decoder.decoded(raw)
+        known = self._choice
+        schema_count = known.values.schema_count
+        known.surprises.clear()
+        rows = known.table.decoded(raw)
+        is_known = self._samples and known.values.schema_count == schema_count
+        is_usual = is_known and not any(known.surprises) and rows[ERROR].null_count == len(rows)
+        if not is_usual and len(raw) and self._learns_from(raw, is_superseded=is_superseded):
+            rows = self._choice.table.decoded(raw)
         return rows
 
     def _learns_from(self, raw: pa.RecordBatch, *, is_superseded: bool) -> bool:
         """Choose the types again with these records. Return True if they have changed."""
-        if not len(raw):
+        known = self._choice
+        choice = self._choice_for([*self._samples, raw])
+        schemas = [each.table.schema for each in (known, choice)]
+        if self._samples and schemas[0] == schemas[1] and choice.traits == known.traits:
             return False
-        decoder = self._decoder_for([*self._samples, raw])
-        if self._samples and decoder.schema == self._decoder.schema:
-            return False
-        added = new_places(pa.struct(self._decoder.schema), pa.struct(decoder.schema))
+        added = new_places(*map(pa.struct, schemas))
         if is_superseded and not any(self._has_word(place[-1]) for place in added):
             return False  # A stray value that was corrected must not decide a type.
         self._samples.append(raw)
-        self._decoder = decoder
-        self.usual_types = decoder.usual_types
+        self._choice = choice
+        self.usual_types = choice.table.usual_types
         return True
 
-    def _decoder_for(self, samples: Sequence[pa.RecordBatch]) -> TopicTable:
+    def _choice_for(self, samples: Sequence[pa.RecordBatch]) -> Choice:
         is_named = self._options.registry is not None
         keys, values = self._client.surveys(self._topic, self._find_registry, is_named=is_named)
         declared = self._wanted.resolve(self._find_registry)
@@ -207,15 +220,21 @@ class LatestRecords(TableRows):
         for raw in samples:
             values.add(raw)
             keys.add(raw)
-            values.end_sample()
             values.is_structured |= values.has_mostly_fields
-        columns = values.decoder(option=self._wanted.option, is_for_sql=True, warn=self._warn)
+        decoder = values.decoder(option=self._wanted.option, is_for_sql=True, warn=self._warn)
         self.gone |= {place[0] for place in values.removed() if len(place) == 1}
-        decoder = TopicTable(
-            self._client.session(), self._topic, keys=keys.decoder(is_for_sql=True), values=columns
+        table = TopicTable(
+            self._client.session(),
+            self._topic,
+            keys=keys.decoder(is_for_sql=True),
+            values=decoder,
+            numbers=values.text_numbers(decoder.type, self._wanted.option),
         )
-        decoder.guessed = columns
-        return decoder
+        traits = {at: traits_of(each) for at, each in values.traced(decoder.type).items()}
+        choice = Choice(table, decoder, traits, [])
+        learns_from = values.learner(decoder.type)
+        table.on_decoded = lambda *decoded: choice.surprises.append(learns_from(*decoded))
+        return choice
 
 
 class ChangedRows(TableRows):

@@ -1,41 +1,44 @@
 """Finds the types that hold both the earlier records of a source and some new ones.
 
-Types only get wider, so a window can always be read again. A change with which the query would not
-work is left out, and the records that need it are set aside.
+The one rule of formats/rule.py decides, and the stored types stand for the earlier values. Types
+only get wider, so a window can always be read again. A field that the query computes with keeps its
+numbers: a word there fails the computation, and its record is set aside.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from functools import reduce
 from typing import Final
 
 import pyarrow as pa
-from msgspec import Raw
 from pyarrow import types
 
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.jobs.runtime.work import Obstacle
-from raftlog.pipelines.tables.declared import as_option
+from raftlog.pipelines.tables.declared import Declared, as_option
 from raftlog.pipelines.tables.formats.evolution import Renaming
-from raftlog.pipelines.tables.formats.misfits import (
-    Misfit,
-    decimal_with,
-    declaration_of,
-    wider_type,
-)
+from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
 from raftlog.pipelines.tables.formats.places import (
-    Places,
     covers,
     new_places,
-    parts_of,
     simple_types,
     type_at,
     with_name_at,
     with_type_at,
 )
+from raftlog.pipelines.tables.formats.rule import (
+    AMONG_NUMBERS,
+    Change,
+    Field,
+    decide,
+    type_for,
+    with_shapes,
+)
 from raftlog.pipelines.tables.formats.shapes import Skips
+from raftlog.pipelines.tables.formats.summary import Summary
 from raftlog.pipelines.tables.formats.types import (
+    DECIMAL_DIGITS_MAX,
     FIELDS_MAX,
     JSON,
     MIXED,
@@ -46,22 +49,27 @@ from raftlog.pipelines.tables.formats.types import (
     finished,
     is_number,
 )
+from raftlog.pipelines.tables.query_uses import name_in_query
 from raftlog.pipelines.tables.sampling import Survey
+from raftlog.pipelines.tables.text_numbers import needs_tracing
 
 from .options import Options
 from .source_types import Form, SourceTypes, undecided_in
 from .uses import Uses
 
-ANY_OBJECT: Final = pa.map_(pa.string(), JSON)  # For an object whose names are data.
+WHOLE_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 0)
 
 
 class Widening:
     """Each method may change `types`, and raises Obstacle if the query must stop."""
 
-    def __init__(self, known: SourceTypes, uses: Uses, declared: Places, options: Options) -> None:
+    def __init__(
+        self, known: SourceTypes, uses: Uses, declared: Declared, options: Options
+    ) -> None:
         self.types = known
         self._uses = uses
-        self._declared = declared
+        self._declared = declared.places
+        self._by_name = declared.uses
         self._options = options
 
     def add_keys(self, survey: Survey, *, is_named: bool) -> None:
@@ -72,7 +80,7 @@ class Widening:
             and survey.has_schemas == has_schemas
             and (has_schemas or not is_named)
         ):
-            key = common_type(self.types.key, survey.decoder().usual_kind[0].type)
+            key = common_type(self.types.key, survey.decoder().type[0].type)
             self.types = self.types._replace(key=key)
 
     def add_survey(self, survey: Survey, skips: Skips) -> None:
@@ -89,15 +97,17 @@ class Widening:
             known = with_type_at(known, place, UNKNOWN)
         found = survey.fields(known)
         undecided = undecided_in(found, survey)
-        usual = survey.usual_types(found)
         for place in sorted(self.types.undecided - undecided):
-            if (kind := usual.get(place, type_at(found, place))) != UNKNOWN:
+            if (kind := type_at(found, place)) != UNKNOWN:
                 self.types = self.types._replace(undecided=self.types.undecided - {place})
                 self._try_type(place, finished(kind, unknown=pa.string()))
         self._add_fields(found, skips)
         fresh = {place for place in undecided if type_at(known, place) == UNKNOWN}
         self.types = self.types._replace(undecided=self.types.undecided | fresh)
-        self._adopt(self.types.fields)
+        for place, summary in survey.traced(self.types.fields).items():
+            if type_at(known, place) == UNKNOWN:
+                self._trace(place, summary)
+        self._add_values(survey.summary)
 
         # Small values of a wider schema fit the old type, but a product of them could overflow.
         for place, kind in simple_types(given):
@@ -138,57 +148,58 @@ class Widening:
             for place in places:
                 self._adopt(with_field(self.types.fields, place))
 
-    def add_misfits(self, reasons: Iterable[str]) -> None:
-        """Widen each field at most once. The caller must then decode the records again."""
-        alike = {
-            (each.place, each.needed, type(each.value)): each
-            for each in reasons
-            if isinstance(each, Misfit) and not covers(self._declared, each.place)
-        }
-        changed: Places = frozenset()
-        for misfit in alike.values():
-            for place, kind in () if covers(changed, misfit.place) else self._choices(misfit):
-                if self._try_type(place, kind):
-                    changed |= {place}
-                    break
-
-    def _choices(self, misfit: Misfit) -> Iterator[tuple[Place, Type]]:
-        """Yield the changes that would hold a value, the best first."""
+    def _add_values(self, seen: Summary) -> None:
         fields = self.types.fields
-        place = misfit.place
-        current = type_at(fields, place)
-        if current == UNKNOWN:  # The object can't get this field.
-            outer = place[:-1]
-            siblings = parts_of(type_at(fields, outer))
-            if outer and not any(self._uses.names(fields, (*outer, each)) for each in siblings):
-                yield outer, ANY_OBJECT
-            return
+        for place in self.types.undecided:
+            fields = with_type_at(fields, place, UNKNOWN)
+        summary = with_shapes(Summary.of_type(fields) | seen, self._by_name.may_look_into)
+        schema = fields if self.types.forms["value"].has_schemas else _not_guessed(fields)
+        decision = decide(Field(fields, declared=self._declared, schema=schema), summary)
+        for change in decision.widened:
+            if change.old != UNKNOWN:
+                self._widen(change, summary.at(change.place))
+        for place, kind in simple_types(self.types.fields):
+            is_mixed = kind != JSON and summary.at(place).is_mixed
+            if is_mixed and not self._uses.needs_type(self.types.fields, place):
+                self._try_type(place, JSON)  # A field that is only passed on keeps its forms.
 
+    def _widen(self, change: Change, summary: Summary) -> None:
+        place, old, new = change
+        name = name_in_query(place)
         is_key = place[-1] in self._options.key and not self._options.window_ms
-        if is_key and types.is_integer(current) and type(misfit.value) is Raw:
-            return  # One stray fraction must not turn the key 7 into 7.0 from then on.
-
-        wider = wider_type(current, misfit)
-        is_number_in_json = type(misfit.value) in (int, Raw)
-        is_decimal = types.is_decimal(current)
-        if is_number_in_json and (is_decimal or types.is_floating(current)):
-            wider = decimal_with(current, misfit.value)
-        elif (
-            current == pa.string() and type(misfit.value) in (dict, list) and not misfit.is_evolved
-        ):
-            wider = MIXED
-        needs_type = self._uses.needs_type(fields, place)
-        if wider is not None and (needs_type or wider != MIXED):
-            yield place, wider
-        if not needs_type:
-            yield place, JSON
-        elif is_decimal and is_number_in_json and self._options.window_ms:
+        if is_key and types.is_integer(old) and new != WHOLE_DECIMAL:
+            return  # One stray value must not turn the key 7 into 7.0 from then on.
+        if is_number(new):
+            self._try_type(place, new)
+        elif not self._uses.needs_type(self.types.fields, place):
+            self._try_type(place, JSON)
+        elif old == pa.string():
+            self._try_type(place, MIXED)  # It also holds objects as text.
+        elif name not in self._by_name.operands and not self._by_name.may_compare(name):
+            self._try_type(place, JSON)  # The target's numbers must not become strings.
+        elif not (is_number(old) and self._by_name.may_compare(name)):
+            if self._try_type(place, new) and needs_tracing(place, summary, self._by_name):
+                self._trace(place, summary)
+        elif types.is_decimal(old) and summary.forms <= AMONG_NUMBERS and self._options.window_ms:
             # It may have been counted while the field was a double.
             option = as_option(declaration_of(place, pa.float64()))
             raise Obstacle(
                 f"no type holds all numbers of {text_of_place(place)} exactly; "
                 f"choose one, as with {self._options.with_new(option)}"
             )
+
+    def _trace(self, place: Place, summary: Summary) -> None:
+        self.types = self.types._replace(summaries={**(self.types.summaries or {}), place: summary})
+
+    def add_schemas(self, reasons: Iterable[str]) -> None:
+        """Widen the fields to which the schemas of these records give wider types."""
+        misfits = (each for each in reasons if isinstance(each, Misfit) and each.is_evolved)
+        for place, needed in {each.place: each.needed for each in misfits}.items():
+            current = type_at(self.types.fields, place)
+            if not self._uses.needs_type(self.types.fields, place) and needed == MIXED:
+                self._try_type(place, JSON)
+            elif current != UNKNOWN and (is_number(needed) or not is_number(current)):
+                self._try_type(place, needed)
 
     def _try_type(self, place: Place, kind: Type) -> bool:
         is_declared = covers(self._declared, place)
@@ -199,12 +210,19 @@ class Widening:
 
     def _adopt(self, fields: Type) -> bool:
         """Take these fields if the query works with them."""
-        for place, kind in simple_types(fields):
-            becomes_text = kind == MIXED and type_at(self.types.fields, place) != MIXED
-            if becomes_text and not self._uses.needs_type(fields, place):
-                fields = with_type_at(fields, place, JSON)  # A 3 beside a word stays a number.
         if not self._uses.accepts(self.types.fields, fields):
             return False
         undecided = (at for at in self.types.undecided if type_at(fields, at) == pa.string())
         self.types = self.types._replace(fields=fields, undecided=frozenset(undecided))
         return True
+
+
+def _not_guessed(kind: Type) -> Type:
+    """Return the parts whose types no values would give, such as those that a header has named."""
+    if types.is_struct(kind):
+        parts = {field.name: _not_guessed(field.type) for field in kind}
+        return pa.struct({name: part for name, part in parts.items() if part != UNKNOWN}) or UNKNOWN
+    if types.is_list(kind):
+        item = _not_guessed(kind.value_type)
+        return UNKNOWN if item == UNKNOWN else pa.list_(item)
+    return UNKNOWN if type_for(Summary.of_type(kind)) == kind else kind

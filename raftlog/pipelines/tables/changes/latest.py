@@ -19,7 +19,6 @@ from ..columns import ERROR
 from ..declared import Wanted
 from ..decoding import null_word_warner
 from ..formats.types import JSON
-from ..guessed import left_out
 from ..query_uses import name_in_query
 from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
 from ..table import Cut, TopicTable, within
@@ -208,7 +207,7 @@ class LatestRows(TopicTable):
             if column.arrow_kind == NUMERIC_TEXT:
                 self._compute_as_double(column.name)
         for name, values in as_json.items():
-            self._usual_types[(name,)] = UsualType.of(rows[name].type, is_json=True, may_quote=True)
+            self._usual_types[(name,)] = UsualType("double", is_json=True)
             rows = rows.set_column(rows.schema.get_field_index(name), name, values)
         return rows.append_column(ERROR, errors)
 
@@ -279,7 +278,7 @@ def _keep_fields(changes: list[Change], fields: set[str]) -> None:
 def _odd_value(row: dict[str, object], kinds: dict[str, str]) -> str | None:
     """Return the reason for the first value that SQL does not compute with."""
     odd = (name for name, value in row.items() if not is_of_kind(value, kinds[name]))
-    return next((f"the row {left_out(name, row[name])}" for name in odd), None)
+    return next((f"the row has another type in {name}" for name in odd), None)
 
 
 def _json_column(changes: list[Change], field: str) -> pa.Array:

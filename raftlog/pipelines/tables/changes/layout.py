@@ -23,7 +23,7 @@ from raftlog.clients.records.formats.values import NOT_FINITE_NAMES
 
 from ..columns import KEY, OF_RECORD, distinct
 from ..declared import Wanted
-from ..usual_types import JSON_INTEGER, JSON_NUMBER
+from ..formats.simple_values import JSON_NUMBER
 from .change import PLAIN, Change, Form, Horizon
 from .encodings import text_of
 from .kinds import BIGINT, JSONB, NUMBER, NUMERIC, TEXT, common_kind, declared_kind
@@ -220,7 +220,7 @@ def is_of_kind(value: Any, kind: str) -> bool:
     if kind == "boolean":
         return text in ("true", "false")
     if kind == BIGINT:
-        return re.fullmatch(JSON_INTEGER, text) is not None
+        return re.fullmatch(r"-?(0|[1-9][0-9]*)", text) is not None
     return text in NOT_FINITE_NAMES or re.fullmatch(JSON_NUMBER, text) is not None
 
 

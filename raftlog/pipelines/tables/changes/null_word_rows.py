@@ -10,7 +10,8 @@ import pyarrow as pa
 
 from raftlog.clients.records.formats.values import NOT_FINITE_NAMES, is_null_word
 
-from ..formats.inference import Guess
+from ..formats.rule import type_for
+from ..formats.summary import Summary
 from ..formats.misfits import null_word_reason
 from ..formats.null_words import has_null_words
 from ..formats.types import UNKNOWN, is_number
@@ -24,7 +25,7 @@ class UndecidedColumns:
     """Finds a new table's columns that are text only because such words precede their numbers."""
 
     def __init__(self) -> None:
-        self._guesses: defaultdict[str, Guess] = defaultdict(Guess)
+        self._guesses: defaultdict[str, Summary] = defaultdict(Summary)
         self.texts: set[str] = set()  # The fields that have had another value.
 
     def among(self, layout: ChangeLayout) -> list[Column]:
@@ -38,7 +39,7 @@ class UndecidedColumns:
             guess = self._guesses[column.field]
             if all(each.op == PLAIN and column.field in each.form.guessed for each in having):
                 guess.add([each.row.get(column.field) for each in having])
-                if guess.has_gaps(()) or is_number(guess.type()) or guess.type() == UNKNOWN:
+                if guess.has_gaps(()) or is_number(type_for(Summary.of(values))) or guess.type() == UNKNOWN:
                     continue
             self.texts.add(column.field)
 
@@ -91,8 +92,6 @@ def _kind_beside_gaps(changes: Sequence[Change], field: str) -> str:
     values = [change.row.get(field) for change in changes]
     if {type(each) for each in values if each is not None and not _is_gap(each)} == {bool}:
         return "boolean"
-    guess = Guess()
-    guess.add(values)
     return BIGINT if is_number(guess.type()) else TEXT
 
 

@@ -22,5 +22,4 @@ json_schema.py       the types of a JSON Schema
 json_values.py       converts JSON for a column of a given type, with a fast path
 summary.py           the forms of the JSON values that a field has had
 rule.py              the one rule that chooses the type of a field from its summary
-inference.py         infers the types of JSON that has no schema
 """

@@ -135,30 +135,3 @@ def evolved_type(newer: Type, older: Type, *, may_repeat: bool) -> Type:
     if pa.bool_() in both and any(map(types.is_integer, both)):  # Protobuf encodes them alike.
         return older if newer == pa.bool_() else newer
     return common_type(newer, older)
-
-
-def with_plain_json(declared: Type, inferred: Type) -> Type:
-    """Return the type for a field that some records have with a schema, and others as plain JSON.
-
-    Plain JSON has times and decimals as strings, so a string does not change such a type.
-    """
-    both = (declared, inferred)
-    if all(map(types.is_struct, both)):
-        own = fields_of(declared)
-        other = fields_of(inferred)
-        return pa.struct(
-            {
-                name: with_plain_json(own.get(name, UNKNOWN), other.get(name, UNKNOWN))
-                for name in own | other
-            }
-        )
-    if all(map(types.is_list, both)):
-        return pa.list_(with_plain_json(declared.value_type, inferred.value_type))
-    if types.is_map(declared) and types.is_struct(inferred):
-        return declared
-    is_text_in_json = (
-        types.is_timestamp(declared) or types.is_date(declared) or types.is_decimal(declared)
-    )
-    if is_text_in_json and inferred == pa.string():
-        return declared
-    return common_type(declared, inferred)

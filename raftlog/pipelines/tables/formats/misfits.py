@@ -7,23 +7,22 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import pyarrow as pa
-from msgspec import Raw
 from pyarrow import types
 
 from raftlog.clients.records.formats.problems import Mismatch, quoted
 from raftlog.clients.records.schemas.declared_types import ITEM, Place, text_of_place
 
 from .evolution import evolved_type
-from .inference import Guess
 from .places import type_at
-from .shapes import UnfitValue
+from .rule import number_type, type_for
+from .shapes import NullWord, UnfitValue
 from .simple_values import lenient_parser
-from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, common_type, is_number
+from .summary import Summary
+from .types import DECIMAL_DIGITS_MAX, JSON, MIXED, UNKNOWN, Type, is_number
 
 TIMESTAMPS: Final = [pa.timestamp(unit, "UTC") for unit in ("us", "ms", "s", "ns")]
 # This decimal holds every long, and most doubles.
 ROOMY_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 18)
-LARGE_NUMBER: Final = 2**63 + 1  # Only a decimal holds it, and such a decimal holds every long.
 NAMES: Final = {pa.bool_(): "boolean", pa.binary(): "binary", pa.date32(): "date"}
 
 
@@ -64,6 +63,8 @@ def explained(
         return reason
     place = _place_of(problem, columns, schema)
     current = type_at(columns, place)
+    if isinstance(problem, NullWord):
+        return null_word_reason(problem.value, place, current)
     given = type_at(schema, place)
     needed = current if given == UNKNOWN else _type_for_schema(current, given)
     is_evolved = needed != current
@@ -72,37 +73,11 @@ def explained(
         is_evolved = given != UNKNOWN and needed != current and types.is_timestamp(needed)
     if option is not None:
         reason += f"; {option(declaration_of(place, needed))} would hold it"
-        if current == needed == pa.string() and type(problem.value) in (int, Raw):
-            # The sample may have had only nulls or empty strings in a field of numbers.
-            reason += f" as text, and {option(declaration_of(place, pa.float64()))} as a number"
-        elif is_number(current) and needed in (pa.string(), MIXED):
+        if is_number(current) and needed in (pa.string(), MIXED):
             reason += ", but then its numbers are compared as text"
             if re.fullmatch(r"-?[0-9.]+,[0-9]+", str(problem.value)):
                 reason += "; `produce --csv --types` and SQL's replace() convert a decimal comma"
     return Misfit.of(reason, place, problem.value, needed, is_evolved=is_evolved)
-
-
-def wider_type(current: Type, misfit: Misfit) -> Type | None:
-    """Return the type that holds a column's values and the misfit, or None for no change.
-
-    A value of plain JSON can only widen a number, or turn text into MIXED. A later schema may
-    change more. A column of numbers never becomes text.
-    """
-    needed = misfit.needed
-    is_number_in_json = type(misfit.value) in (int, Raw)
-    if current == pa.string() and not misfit.is_evolved:
-        return MIXED if is_number_in_json or type(misfit.value) is bool else None
-    if is_number(needed) and (types.is_integer(current) or types.is_decimal(current)):
-        return needed if misfit.is_evolved or is_number_in_json else None
-    if not misfit.is_evolved or current == UNKNOWN:
-        return None
-    is_same_kind = (
-        (current == pa.string() and needed in (pa.binary(), MIXED))
-        or (current == pa.bool_() and is_number(needed))
-        or (types.is_timestamp(current) and types.is_timestamp(needed))
-        or (types.is_list(needed) and not types.is_list(current))
-    )
-    return needed if is_same_kind else None
 
 
 def null_word_reason(word: str, place: Place, kind: Type) -> str:
@@ -131,9 +106,7 @@ def _type_for_schema(current: Type, given: Type) -> Type:
 def _type_for_value(current: Type, value: Any) -> Type:
     if type(value) is bytes:
         return pa.binary()
-    guess = Guess()
-    guess.add([value])
-    own = guess.type()
+    own = type_for(Summary.of([value]))
     if types.is_nested(own):
         return own if current == UNKNOWN else JSON
     for candidate in _candidates(current, own, value):
@@ -153,31 +126,16 @@ def holds(kind: Type, value: Any) -> bool:
 
 def _candidates(current: Type, own: Type, value: Any) -> Iterator[Type]:
     """Yield types that hold the values of a column, the closest first."""
-    is_number_in_json = type(value) in (int, Raw)
     if current == UNKNOWN:
         yield own
     elif types.is_timestamp(current):
         yield from TIMESTAMPS
     elif is_number(current):
-        yield current  # A declared type also takes a number in a string.
-        if is_number_in_json and types.is_decimal(current):
-            # Sums of doubles are not exact, so money stays a decimal.
-            yield from filter(None, [decimal_with(current, value)])
-        if is_number_in_json and not types.is_floating(current):
-            yield common_type(current, own)
-        yield from (pa.float64(), ROOMY_DECIMAL)
+        # A declared type also takes a number in a string.
+        seen = Summary.of_type(current) | Summary.of([value])
+        yield from (current, number_type(seen) or current, pa.float64(), ROOMY_DECIMAL)
     elif current == pa.bool_():
         yield current
-
-
-def decimal_with(current: Type, number: object) -> Type | None:
-    """Return the decimal that also holds this number. A double does not hold every long."""
-    guess = Guess()
-    guess.add([number, LARGE_NUMBER])
-    needed = guess.type_of_numbers(())
-    if not types.is_decimal(needed):
-        return None
-    return pa.decimal128(DECIMAL_DIGITS_MAX, max(needed.scale, getattr(current, "scale", 0)))
 
 
 def declaration_of(place: Place, kind: Type) -> str:

@@ -12,12 +12,23 @@ from enum import StrEnum, auto
 from typing import Final, NamedTuple
 
 import pyarrow as pa
+from msgspec.structs import replace
 from pyarrow import types
 
 from raftlog.clients.records.schemas.declared_types import ITEM, Place
 
 from .places import Places, covers, parts_of, type_at, with_type_at
-from .summary import NESTED, NOTHING, NUMBERS, QUOTED_NUMBERS, STRINGS, TIMES, Form, Summary
+from .summary import (
+    NESTED,
+    NO_VALUES,
+    NOTHING,
+    NUMBERS,
+    QUOTED_NUMBERS,
+    STRINGS,
+    TIMES,
+    Form,
+    Summary,
+)
 from .types import (
     DECIMAL_DIGITS_MAX,
     JSON,
@@ -29,7 +40,7 @@ from .types import (
     is_number,
 )
 
-AMONG_NUMBERS: Final = NUMBERS | QUOTED_NUMBERS | {Form.NULL_WORD, Form.NOT_FINITE}
+AMONG_NUMBERS: Final = NUMBERS | QUOTED_NUMBERS | NO_VALUES
 FRACTIONS: Final = frozenset({Form.FRACTION, Form.QUOTED_FRACTION, Form.NOT_FINITE})
 
 
@@ -98,6 +109,23 @@ def decide(
 def type_for(summary: Summary) -> Type:
     """Return the type of a new field without a schema."""
     return decide(Field(), summary).field.type
+
+
+def with_shapes(summary: Summary, is_needed: Callable[[Place], bool], place: Place = ()) -> Summary:
+    """Leave only the objects or the lists in each field whose parts a query needs.
+
+    Other values have no such parts, and do not fit in that query.
+    """
+    if not summary.fields and summary.item is None:
+        return summary
+    forms = summary.forms
+    if len(forms) > 1 and is_needed(place):
+        forms = frozenset({Form.OBJECT if summary.fields else Form.LIST})
+    fields = {
+        name: with_shapes(each, is_needed, (*place, name)) for name, each in summary.fields.items()
+    }
+    item = summary.item and with_shapes(summary.item, is_needed, (*place, ITEM))
+    return replace(summary, forms=forms, fields=fields, item=item)
 
 
 def number_type(summary: Summary) -> Type | None:

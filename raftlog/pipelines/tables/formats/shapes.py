@@ -14,7 +14,7 @@ import pyarrow as pa
 from pyarrow import types
 
 from raftlog.clients.records.formats.problems import Mismatch
-from raftlog.clients.records.formats.values import string_of
+from raftlog.clients.records.formats.values import is_null_word, string_of
 from raftlog.clients.records.schemas.declared_types import ITEM
 
 from .casts import cast_for, days_of
@@ -53,6 +53,10 @@ class UnfitValue(Mismatch):
         self.value: Any = problem.value if isinstance(problem, UnfitValue) else value
 
 
+class NullWord(UnfitValue):
+    """Like RESPELLED, for the first time that a word such as `n/a` is null in a field."""
+
+
 # In place of a problem: the row fits, but a cell has another form than its value.
 RESPELLED: Final = Mismatch("it has another form")
 
@@ -65,6 +69,10 @@ class Skips(NamedTuple):
 
 
 NO_SKIPS: Final = Skips()
+
+
+def is_respelled(problem: Mismatch) -> bool:
+    return problem is RESPELLED or isinstance(problem, NullWord)
 
 
 def same(value: Any) -> Any:
@@ -325,6 +333,7 @@ class Columns:
         found: list[Any] = [None] * len(values)
         convert: Convert = self._converters.get(field.name, _no_column)
         respell = self._respellers[field.name]
+        words: set[str] = set()
         count_cells = self._counters[field.name]
         for index, value in enumerate(values):
             if value is None:
@@ -332,9 +341,13 @@ class Columns:
             try:
                 try:
                     converted = convert(value)
-                except Mismatch:
+                except Mismatch as problem:
                     other = respell(value)
                     converted = None if other is None else convert(other)
+                    word = getattr(problem, "value", value)
+                    if index not in problems and is_null_word(word) and word not in words:
+                        words.add(word)
+                        problems[index] = NullWord(problem, field.name, value)
                     problems.setdefault(index, RESPELLED)
                 if count_cells is not None and count_cells(converted) > ITEM_CELLS_MAX:
                     raise Mismatch(
@@ -342,6 +355,6 @@ class Columns:
                     )
                 found[index] = converted
             except Mismatch as problem:
-                if problems.get(index, RESPELLED) is RESPELLED:
+                if is_respelled(problems.get(index, RESPELLED)):
                     problems[index] = UnfitValue(problem, field.name, value)
         return pa.array(found, field.type)

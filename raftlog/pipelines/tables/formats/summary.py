@@ -85,6 +85,8 @@ class Form(StrEnum):
 
 NUMBERS: Final = frozenset({Form.INTEGER, Form.FRACTION})
 QUOTED_NUMBERS: Final = frozenset({Form.QUOTED_INTEGER, Form.QUOTED_FRACTION})
+SPELLING_NUMBERS: Final = NUMBERS | QUOTED_NUMBERS | {Form.CODE}
+NO_VALUES: Final = frozenset({Form.NULL_WORD, Form.NOT_FINITE})
 TIMES: Final = frozenset({Form.TIME, Form.FINE_TIME})
 NESTED: Final = frozenset({Form.OBJECT, Form.LIST, Form.IRREGULAR})
 STRINGS: Final = frozenset(Form) - NUMBERS - NESTED - {Form.BOOLEAN}
@@ -162,6 +164,23 @@ class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
             found = found.fields.get(step) or (found.item if step == ITEM else None) or NOTHING
         return found
 
+    def with_at(self, place: Place, inner: Summary) -> Summary:
+        """Return a summary in which a field has another one."""
+        if not place:
+            return inner
+        part = self.at(place[:1]).with_at(place[1:], inner)
+        if place[0] == ITEM and ITEM not in self.fields:
+            return replace(self, forms=self.forms | {Form.LIST}, item=part)
+        return replace(
+            self, forms=self.forms | {Form.OBJECT}, fields=self.fields | {place[0]: part}
+        )
+
+    @property
+    def is_mixed(self) -> bool:
+        """True if the values have several of JSON's types, apart from words for no value."""
+        forms = self.forms - NO_VALUES - {Form.IRREGULAR}
+        return len(forms) > 1 and not forms <= NUMBERS and not forms <= STRINGS
+
 
 NOTHING: Final = Summary()
 
@@ -236,7 +255,7 @@ def _of_values(values: Sequence[Any], *, depth: int) -> Summary:
     found = NOTHING
     kinds = set(map(type, values))
     for kind in kinds - {type(None)}:
-        alike = values if len(kinds) == 1 else [each for each in values if type(each) is kind]
+        alike: Any = values if len(kinds) == 1 else [each for each in values if type(each) is kind]
         if kind in (dict, list) and depth > DEPTH_MAX:
             part = Summary(frozenset({Form.OBJECT if kind is dict else Form.LIST, Form.IRREGULAR}))
         elif kind is dict:

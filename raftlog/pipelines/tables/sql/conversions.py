@@ -32,6 +32,7 @@ from ..query_uses import (
     is_word,
     operands_of,
 )
+from ..text_numbers import DOUBLE
 from ..usual_types import UsualType
 from .scopes import (
     Column,
@@ -51,6 +52,7 @@ from .tree import Trees, expressions_in
 PICKING: Final = re.compile(
     r"first|last|(any|first|last|nth)_value|arbitrary|lag|lead|mode|arg_?m(in|ax)|m(in|ax)_by"
 )
+EXTREMES: Final = ("min", "max")
 # DuckDB's catalog does not say that these take numbers.
 NUMBER_MACRO: Final = re.compile(
     r"raftlog_(double|hugeint)|geo\w*mean|wavg|weighted_avg|fdiv|fmod|round\w+|percentile_\w+"
@@ -78,7 +80,7 @@ def combined(sources: Sequence[UsualType]) -> UsualType:
     """Return the type for values from all these fields. Raises Untraceable if they differ."""
     if len({(source.name, source.is_json) for source in sources}) > 1:
         raise Untraceable({(): tuple(sources)})
-    return sources[0]
+    return max(sources, key=lambda source: source.has_words)
 
 
 def has_json(usual: Usual) -> bool:
@@ -87,8 +89,8 @@ def has_json(usual: Usual) -> bool:
 
 def has_picking_call(node: Node) -> bool:
     """True if an expression has an aggregate or a window that passes its values on."""
-    is_picking = PICKING.fullmatch(function_of(node)) is not None
-    return is_picking or any(map(has_picking_call, expressions_in(node)))
+    is_picking = PICKING.fullmatch(function_of(node)) or function_of(node) in EXTREMES
+    return bool(is_picking) or any(map(has_picking_call, expressions_in(node)))
 
 
 class Conversions:
@@ -170,10 +172,28 @@ class Conversions:
         if own.name == "varchar":
             return [order]
         self._trees.edit_count += 1
-        # A double also holds the fractions that the sample lacks, but not the longest integers.
-        size = f"try_cast({own.as_text} as double)"
-        keys = (size, own.as_usual, f"case when {own.as_usual} is null then _0 end")
+        keys = _sort_keys(own)
         return [order | {"expression": self._trees.expression(key, expression)} for key in keys]
+
+    def _extreme(self, call: Node, operand: Node, scope: Scope) -> Usual:
+        """Edit `min` or `max`. Of text, they return the first or the last value of ORDER BY."""
+        if self._branches(deepcopy(operand), scope) and not _has_text(
+            self.visit(deepcopy(operand), scope)
+        ):
+            self.compute(operand, scope)
+            return {}
+        usual = self.visit(operand, scope)
+        if not _has_text(usual):
+            self._to_usual(operand, usual)
+            return {}
+        own = _type_of(usual)
+        for source in usual[()]:
+            source.is_sorted = True
+        keys = ", ".join(f"'k{index}': {key}" for index, key in enumerate(_sort_keys(own)))
+        present = "_0" if own.has_words else own.as_usual
+        self._trees.wrap(operand, f"case when {present} is not null then {{{keys}, 'own': _0}} end")
+        self._trees.wrap(call, "struct_extract(_0, 'own')")
+        return usual
 
     def _to_usual(self, node: Node, usual: Usual) -> None:
         if usual:
@@ -187,7 +207,7 @@ class Conversions:
     def _other_uses(self, nodes: Sequence[Node], found: Sequence[Usual]) -> Usual:
         """Edit uses that are not listed. For text, only the rest of the query tells the type."""
         for node, usual in zip(nodes, found, strict=True):
-            if usual and not has_json(usual):
+            if usual and (not has_json(usual) or _type_of(usual).has_words):
                 raise Untraceable(usual)
             self._to_usual(node, usual)
         return {}
@@ -231,16 +251,11 @@ class Conversions:
         return {(): tuple(sources_of(found))}
 
     def _cast(self, node: Node, usual: Usual) -> None:
-        if not has_json(usual) or node["type_expr"]["type_name"].upper() == "JSON":
-            return
-        if is_cast_to_text(node):
+        if is_mixed(usual) and is_cast_to_text(node):
             self._to_text(node["child"], usual)
-            return
-        _mark_computed(usual)
-        # A cast also takes a number in a string.
-        number, other = deepcopy(node), deepcopy(node) | {"try_cast": True}
-        self._to_usual(number["child"], usual)
-        self._trees.replace(node, "coalesce(_0, _1)", number, other)
+        elif is_mixed(usual) and has_json(usual) and not _type_of(usual).has_words:
+            is_json = node["type_expr"]["type_name"].upper() == "JSON"
+            self._to_usual(node["child"], {} if is_json else usual)
 
     def _comparison(self, node: Node, operands: list[Node], found: list[Usual]) -> None:
         """Edit a test for equality, or a comparison with a word."""
@@ -273,6 +288,10 @@ class Conversions:
     def _to_keys(self, nodes: Sequence[Node], found: Sequence[Usual]) -> None:
         """Convert mixed values to text that is the same for equal numbers."""
         kinds = list(map(_type_of, found))
+        if any(kind.has_words for kind in kinds):  # A number among words has one spelling.
+            for node, usual in zip(nodes, found, strict=True):
+                self._to_text(node, usual)
+            return
         names = {kind.name for kind in kinds}
         may_be_codes = not any(kind.is_json or kind.is_compared for kind in kinds)
         if may_be_codes or (len(names) > 1 and names != {"bigint", "double"}):
@@ -288,7 +307,6 @@ class Conversions:
             number = f"try_cast(_0 as {own.name})"
             self._trees.wrap(node, f"raftlog_comparable(_1, _0, _0, {number})", like)
             return
-        _mark_computed(usual)  # The other one may be a number, so report what that leaves out.
         key = _key_of_text(own.as_text, own)
         self._trees.wrap(node, f"raftlog_comparable(_1, _0, {key}, {own.as_usual})", like)
         self._trees.wrap(
@@ -341,6 +359,8 @@ class Conversions:
             raise Untraceable(usual)
         is_numeric = bool(NUMBER_FUNCTION.fullmatch(function) or NUMBER_MACRO.fullmatch(function))
         self._clauses_of_call(node, scope, is_numeric=is_numeric or not operands)
+        if function in EXTREMES and len(operands) == 1:
+            return self._extreme(node, operands[0], scope)
         if is_numeric and not any(map(is_word, operands)):
             for operand in operands:
                 self.compute(operand, scope)
@@ -436,6 +456,20 @@ class Conversions:
     def _find_signatures(self, function: str) -> list[list[str]]:
         query = "select parameter_types from duckdb_functions() where function_name = ?"
         return [kinds for (kinds,) in self._database.execute(query, [function]).fetchall()]
+
+
+def _has_text(usual: Usual) -> bool:
+    return any(source.is_text for source in usual.get((), ()))
+
+
+def _sort_keys(own: UsualType) -> list[str]:
+    """Return SQL that sorts the numbers by size, and then the other values."""
+    # A double also holds the numbers that the type lacks, but not the longest integers.
+    size = replace(own, name="double", pattern=own.pattern and DOUBLE).as_usual
+    keys = [size, own.as_usual, f"case when {size} is null then {own.as_text} end"]
+    if own.is_text and own.has_words:  # Descending, the words come first.
+        keys.insert(0, f"case when _0 is not null then {size} is null end")
+    return keys
 
 
 def _is_text(node: Node) -> bool:

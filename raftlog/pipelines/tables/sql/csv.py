@@ -10,7 +10,6 @@ from __future__ import annotations
 import csv
 import os
 import re
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
@@ -34,7 +33,9 @@ from raftlog.clients.records.text.input_formats import CSV_NAME
 
 from ..columns import distinct
 from ..formats.simple_values import PLAIN_NUMBER
+from ..formats.summary import NOTHING
 from ..query_uses import ColumnUses, TableUses, name_in_query
+from ..text_numbers import TextNumber, as_text_warning
 from ..usual_types import UsualType
 from .ambiguity import advice_for_number, ambiguous_numbers, columns_of_type
 from .dates import dates_of
@@ -70,22 +71,23 @@ CODE: Final = "^(0[0-9]|[+][0-9]+$)"
 TYPE_OPTIONS: Final = frozenset(
     {"types", "dtypes", "column_types", "columns", "auto_type_candidates", "ordinality"}
 )
-VOTES_MAX: Final = 1000  # This many values decide whether a column is meant to have numbers.
+CELLS_AT_ONCE: Final = 10_000
 
 
 class Copy(NamedTuple):
     """The temporary copy of a CSV file."""
 
     query: str  # It selects the rows of the copy.
-    number_columns: set[str]  # At least half of their values look like numbers.
+    number_columns: set[str]  # They have a cell that looks like a number.
+    word_columns: set[str]  # They have a cell that is neither a number nor a missing value.
     with_types: Callable[[Mapping[str, str]], str]  # Returns the query with these types.
     separator: str  # The separator in the file.
 
 
 class TextColumn(NamedTuple):
-    """A column of text that is meant to have numbers. Codes have no usual type."""
+    """A column of text or JSON that has numbers."""
 
-    usual: UsualType | None = None
+    usual: UsualType
     warnings: Sequence[str] = ()  # For a query that computes with the column.
     is_parsed: bool = False  # The query makes numbers of the text itself.
     has_only_gaps: bool = False  # All its other values are words such as `n/a`.
@@ -107,7 +109,7 @@ class FileView(NamedTuple):
 
     @property
     def usual_types(self) -> dict[Place, UsualType]:
-        return {place: text.usual for place, text in self.texts.items() if text.usual}
+        return {place: text.usual for place, text in self.texts.items()}
 
     def with_gaps_as_null(self, uses: TableUses) -> FileView:
         """Make `n/a` among numbers null, as in a topic, where the query needs that."""
@@ -115,7 +117,7 @@ class FileView(NamedTuple):
         doubts = list(self.doubts)
         conversions = {}
         for place, text in self.texts.items():
-            if text.usual and text.has_only_gaps and uses.needs_nulls(name_in_query(place)):
+            if text.has_only_gaps and uses.needs_nulls(name_in_query(place)):
                 conversions[place] = (
                     f"if({IS_NULL_WORD.replace('_0', text.usual.as_text)}, null, _0)"
                 )
@@ -128,7 +130,7 @@ class FileView(NamedTuple):
     def create(self, database: Any) -> None:
         """Create or replace the view. Its columns have the forms of their usual types."""
         usual_types = self.usual_types.items()
-        casts = {place: usual.as_usual for place, usual in usual_types if usual.form == "number"}
+        casts = {place: usual.as_computed for place, usual in usual_types if usual.form == "number"}
         query = with_replaced(self.query, casts)
         database.execute(f"create schema if not exists {self.schema}").fetchall()
         database.execute(f"create or replace view {self} as {query}").fetchall()
@@ -143,8 +145,12 @@ class FileView(NamedTuple):
         """Say how the converted query treats the columns of text. Raises InvalidArgument."""
         for place, (usual, warnings, is_parsed, _) in self.texts.items():
             column = place[0] if len(place) == 1 else text_of_place(place)
-            refusal = usual.refusal if usual else None
-            if is_saved and usual and usual.is_in_result and refusal is None:
+            refusal = usual.refusal
+            if isinstance(usual, TextNumber) and (usual.has_words or usual.is_text):
+                if usual.form == "text" and usual.is_compared:
+                    warn(as_text_warning(self.file, place))
+                continue
+            if is_saved and usual.is_in_result and refusal is None:
                 cast = (
                     f"try_cast({quoted_name(column)} as double)" if len(place) == 1 else "try_cast"
                 )
@@ -152,14 +158,14 @@ class FileView(NamedTuple):
                     f"{self.file}: {column} is saved as {'JSON' if usual.is_json else 'text'}; "
                     f"{cast} makes numbers"
                 )
-            if usual and refusal is not None and (usual.is_computed or usual.is_sorted):
+            if refusal is not None and (usual.is_computed or usual.is_sorted):
                 raise InvalidArgument(refusal)
-            if usual and usual.is_computed:
+            if usual.is_computed:
                 for warning in warnings:
                     warn(warning)
-            elif is_parsed and usual and not usual.is_sorted:
+            elif is_parsed and not usual.is_sorted:
                 continue
-            elif usual is None or refusal is not None or not (usual.is_sorted or usual.is_json):
+            elif refusal is not None or not (usual.is_sorted or usual.is_json):
                 fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
                 warn(
                     f"{self.file}: {column} has cells that are not plain numbers, "
@@ -195,7 +201,7 @@ def csv_views(
 
         rows = database.sql(copy.query)
         query, doubts = dates_of(database, file, copy.query, copy.with_types, words, own_uses)
-        fractions = sorted(copy.number_columns.difference(columns_of_type(rows, "BIGINT")))
+        fractions = sorted(copy.number_columns - copy.word_columns - {*columns_of_type(rows, "BIGINT")})
         if fractions and NUMBER_OPTIONS.isdisjoint(file.options):
             texts = database.sql(copy.with_types(dict.fromkeys(fractions, "varchar")))
             doubts += ambiguous_numbers(texts, fractions, file, copy.separator)
@@ -204,6 +210,7 @@ def csv_views(
             (column,): text_column(database, copy.query, file, column, words)
             for column in columns_of_type(rows, "VARCHAR")
             if column in copy.number_columns
+            if column not in copy.word_columns or own_uses.may_compare(column.lower())
         }
         _warn_of_bignums(rows, file.text, uses, warn)
         view = FileView(file.text, schema, file.alias, rows.columns, columns, query, doubts)
@@ -360,21 +367,18 @@ def text_column(
         first_cell,
     ) = summary
 
-    if has_codes:
-        return TextColumn()
-    if odd_number is not None:
+    if odd_number is not None and not has_codes:
         fix = advice_for_number(file, column, odd_number)
         refusal = (
             f"{file.name}: {column} has numbers such as {quoted(odd_number)}, "
             f"which would be compared as text; {fix}; {name}::varchar keeps the text"
         )
         return TextColumn(UsualType("varchar", refusal=refusal), is_parsed="translate" in words)
-    if has_other_text:  # A cell such as `12a` or `XL` is a value, and not a word for a missing one.
-        refusal = (
-            f"{file.name}: {column} has numbers and other values, which would be compared as text; "
-            f"try_cast({name} as double) takes the numbers; {name}::varchar keeps the text"
-        )
-        return TextColumn(UsualType("varchar", refusal=refusal))
+    if has_codes or has_other_text:  # `12a` or `XL` is a value, and not a word for a missing one.
+        seen = NOTHING
+        for batch in database.sql(f"select {name} from ({rows})").to_arrow_reader(CELLS_AT_ONCE):
+            seen |= NOTHING.with_cells(batch[0])
+        return TextColumn(TextNumber.in_file(file.name, (column,), seen, is_json=False))
     warnings = []
     if odd_count:
         warnings.append(
@@ -399,27 +403,23 @@ def _is_missing(cell: str) -> bool:
     return is_null_word(cell) or not any(map(str.isalnum, cell))
 
 
-class Votes:
-    """Finds the columns that are meant to have numbers, from the first values of each."""
+class Cells:
+    """Notes which columns have cells that look like numbers, and which have words."""
 
     def __init__(self, names: Iterable[str]) -> None:
-        self._undecided = set(names)
-        self._values: Counter[str] = Counter()
-        self._numbers: Counter[str] = Counter()
+        self._names = list(names)
+        self.with_numbers: set[str] = set()
+        self.with_words: set[str] = set()
 
     def add(self, row: Mapping[str, str]) -> None:
-        for name in tuple(self._undecided):
+        for name in self._names:
             cell = row.get(name)
-            if not cell or _is_missing(cell):
+            if not cell:
                 continue
-            self._values[name] += 1
-            if NUMBER.fullmatch(cell):
-                self._numbers[name] += 1
-            if self._values[name] == VOTES_MAX:
-                self._undecided.remove(name)
-
-    def number_columns(self) -> set[str]:
-        return {name for name, count in self._numbers.items() if 2 * count >= self._values[name]}
+            if NUMBER.fullmatch(cell) or cell.isdecimal():
+                self.with_numbers.add(name)
+            elif name not in self.with_words and not _is_missing(cell):
+                self.with_words.add(name)
 
 
 def _copied(
@@ -463,21 +463,21 @@ def copy_of_rows(
     """Write rows to `copy` as plain CSV, and choose their types, with the options of `read_csv`."""
     row_count = 0
     has_unnamed = False
-    votes = Votes(columns)
+    cells = Cells(columns)
     with copy.open("w", encoding="utf-8", newline="") as output:
         writer = csv.writer(output, quoting=csv.QUOTE_ALL, lineterminator="\n")
         for row in rows:
             writer.writerow([row.get(name, "") for name in (*columns, "")])
             has_unnamed |= "" in row
             row_count += 1
-            votes.add(row)
+            cells.add(row)
 
     names = distinct([*columns, UNNAMED])
     *columns, unnamed = map(quoted_name, names)
     if not row_count:
         nulls = ", ".join(f"null::varchar as {column}" for column in columns)
         query = f"select {nulls} where false"
-        return Copy(query, set(), lambda _: query, separator)
+        return Copy(query, set(), set(), lambda _: query, separator)
 
     options = [PLAIN_CSV, f"names = [{', '.join(map(quoted_string, names))}]"]
     forms = {option: given.get(option) for option in FORMAT_OPTIONS.values()}
@@ -493,8 +493,9 @@ def copy_of_rows(
     start = f"select {selected} from read_csv({quoted_string(str(copy))}, {', '.join(options)}"
     codes = _codes_among_booleans(database, partial(_with_types, start, {}))
     with_types = partial(_with_types, start, codes)
-    numbers = votes.number_columns().intersection(names)
-    return Copy(with_types(dict.fromkeys(unfit, "varchar")), numbers, with_types, separator)
+    numbers = cells.with_numbers.intersection(names)
+    query = with_types(dict.fromkeys(unfit, "varchar"))
+    return Copy(query, numbers, cells.with_words, with_types, separator)
 
 
 def _make_numbers_plain(copy: Path, options: Mapping[str, str | None]) -> set[int]:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import re
+import time
+from array import array
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import duckdb
 
@@ -19,7 +23,7 @@ from raftlog.clients.records.schemas.declared_types import parse_type
 from raftlog.clients.records.schemas.typed_cells import fits
 from raftlog.clients.records.text.record_types import Row
 
-from .csv import Copy, copy_of_rows, text_column
+from .csv import CELLS_AT_ONCE, Copy, copy_of_rows, text_column
 from .files import FileReference
 from .text import quoted_name
 
@@ -33,8 +37,13 @@ DECLARED: Final = {  # The names that --types has for DuckDB's types. All others
     "TIMESTAMP": "timestamp",
     "TIMESTAMP WITH TIME ZONE": "timestamp",
 }
-CELLS_AT_ONCE: Final = 10_000
+ZONE: Final = re.compile(r":[0-9.,]+ ?([A-Za-z]+|[+-][0-9:]+) *$")
 FILE: Final = FileReference("the file", "the file")
+
+
+class Inferred(NamedTuple):
+    types: dict[str, str]  # Each column's type, as --types spells it.
+    zone: str | None = None  # The local time zone, if a time in a column of times has none.
 
 
 def infer_types(
@@ -42,16 +51,22 @@ def infer_types(
     *,
     decimal_mark: str | None,
     warn: Callable[[str], None],
-) -> dict[str, str]:
-    """Read all rows, and return each column's type as --types spells it. Raises ClientError."""
+) -> Inferred:
+    """Read all rows, and return the types of their columns. Raises ClientError."""
     first = next(given, None)
     if first is None or first.marks is None:
-        return {}
+        return Inferred({})
     names = [name for name in first.cells if name]
     if not names:
-        return {}
+        return Inferred({})
     separator = first.marks.separator
-    rows: Iterator[Mapping[str, str]] = (row.cells for row in chain([first], given))
+    lines = array("Q")  # The line of each row.
+
+    def cells_of(row: Row) -> Mapping[str, str]:
+        lines.append(row.line)
+        return row.cells
+
+    rows: Iterator[Mapping[str, str]] = map(cells_of, chain([first], given))
     if mark := decimal_mark or (COMMA if separator == SEMICOLON else None):
         rows = _with_plain_numbers(rows, mark, is_named=decimal_mark is not None)
     try:
@@ -66,12 +81,26 @@ def infer_types(
             # A column without a name comes first.
             columns = list(zip(table.columns, map(str, table.types), strict=True))[-len(names) :]
             texts = copy.with_types(dict.fromkeys(table.columns, "varchar"))
-            return {
-                name: _kept_type(
-                    database, texts, column, _type_of(database, copy, column, kind, warn), warn
-                )
-                for name, (column, kind) in zip(names, columns, strict=True)
-            }
+            found = {}
+            is_local = False
+            for name, (column, kind) in zip(names, columns, strict=True):
+                found[name] = _type_of(database, copy, column, kind)
+                cells = partial(_cells_of, database, texts, column)
+                # Text with numbers is checked as numbers, to name the cell that keeps it text.
+                is_text = found[name] == TEXT
+                if is_text and column not in copy.number_columns:
+                    continue
+                if misfit := _first_misfit(cells(), "double" if is_text else found[name]):
+                    row, cell = misfit
+                    wanted = "plain number" if is_text else f"certain {found[name]}"
+                    warn(
+                        f"{column} stays text, because {quoted(cell)} in line {lines[row]} "
+                        f"is no {wanted}{'' if decimal_mark else _advice_for(cell)}"
+                    )
+                    found[name] = TEXT
+                elif found[name] == "timestamp":
+                    is_local |= any(cell and not ZONE.search(cell) for _, cell in cells())
+            return Inferred(found, "/".join(dict.fromkeys(time.tzname)) if is_local else None)
     except duckdb.Error as error:
         reason = str(error).partition("\n")[0]
         raise ClientError(f"the types can't be inferred: {reason}; declare them") from None
@@ -90,31 +119,32 @@ def _with_plain_numbers(
     return ({name: plain(cell) for name, cell in row.items()} for row in rows)
 
 
-def _type_of(database: Any, copy: Copy, column: str, kind: str, warn: Callable[[str], None]) -> str:
-    if kind == "VARCHAR" and column in copy.number_columns:
+def _type_of(database: Any, copy: Copy, column: str, kind: str) -> str:
+    if kind == "VARCHAR" and column in copy.number_columns - copy.word_columns:
         text = text_column(database, copy.query, FILE, column, set())
-        if text.usual and text.has_only_gaps:
-            kind = text.usual.name.upper()
-        elif text.usual and text.usual.refusal:
-            warn(
-                f"{column} stays text, because its numbers are not plain; "
-                "if they are like 1,234.5 or 9,50, add --decimal-mark"
-            )
+        kind = text.usual.name.upper() if text.has_only_gaps else kind
     return DECLARED.get(kind, TEXT)
 
 
-def _kept_type(
-    database: Any, texts: str, column: str, name: str, warn: Callable[[str], None]
-) -> str:
-    """Return the type, or TEXT if only DuckDB would read a cell so, such as the date `1/2/26`."""
-    if name == TEXT:
-        return name
-    kind = parse_type(name)
-    selected = quoted_name(column)
-    cells = database.execute(f"select distinct {selected} from ({texts}) where {selected} notnull")
+def _cells_of(database: Any, texts: str, column: str) -> Iterator[tuple[int, str]]:
+    """Yield each distinct cell of a column with the index of its first row, in that order."""
+    numbered = f"select row_number() over () - 1 n, {quoted_name(column)} cell from ({texts})"
+    cells = database.execute(
+        f"select min(n), cell from ({numbered}) where cell notnull group by cell order by 1"
+    )
     while part := cells.fetchmany(CELLS_AT_ONCE):
-        for (cell,) in part:
-            if not fits(cell, kind):
-                warn(f"{column} stays text, because {quoted(cell)} is no certain {name}")
-                return TEXT
-    return name
+        yield from part
+
+
+def _first_misfit(cells: Iterator[tuple[int, str]], name: str) -> tuple[int, str] | None:
+    """Find a cell that the type does not take, also if DuckDB would, as the date `1/2/26`."""
+    kind = parse_type(name)
+    return next((each for each in cells if not fits(each[1], kind)), None)
+
+
+def _advice_for(cell: str) -> str:
+    """Propose the decimal marks that would make a number of this cell."""
+    is_number = any(map(str.isdecimal, cell))
+    marks = [mark for mark, pattern in PATTERNS.items() if is_number and pattern.fullmatch(cell)]
+    options = " or ".join(f"{as_option('decimal_mark')} {mark}" for mark in marks)
+    return f"; {options} would read it" if marks else ""

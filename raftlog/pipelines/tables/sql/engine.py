@@ -41,18 +41,17 @@ from ..conditions import cut_for
 from ..confinement import confine
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
-from ..formats.misfits import declaration_of
 from ..formats.nested_casts import cast_rows
 from ..late_values import LateValues, ReadAgain
 from ..query_thread import QueryThread
 from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..scan import count_of
 from ..table import Cut, Misfits, TopicTable, progress_of
-from ..text_numbers import NumbersInText, TextNumber
-from ..usual_types import respelled
+from ..text_numbers import NumbersInText, TextNumber, as_text_warning, with_one_spelling
 from . import text as sql_text
 from .captured.queries import Captured
 from .csv import FileView, with_bignums_as_text
+from .nested import replacements
 from .other_answers import declaration_warnings, refuse_lacking_children, zone_of_databases
 from .overflow import (
     HELD_BYTES_MAX,
@@ -401,9 +400,6 @@ def _prepare(
     for name, dataset in zip(names, opened, strict=True):
         scans.operands.choose(name, dataset.table.computed_schema, tables.uses, widened)
         _check_text(dataset.table, tables.uses.of_table(name), wanted[name], scans.warn)
-        for place, usual in dataset.table.usual_types.items():
-            if usual.is_in_result and request.is_saved and not isinstance(usual, TextNumber):
-                scans.warn(f"{name}: {usual.warning_for_copy(place, wanted[name].option)}")
     return text
 
 
@@ -421,15 +417,14 @@ def _register(
 
 def _with_numbers(database: Any, dataset: TopicDataset) -> Any:
     """Convert the columns of numbers in strings that need one type in the whole query."""
-    replaced = []
-    for (name, *inner), usual in dataset.table.usual_types.items():
-        if isinstance(usual, TextNumber) and usual.form == "number" and not inner:
+    conversions = {}
+    for place, usual in dataset.table.usual_types.items():
+        if isinstance(usual, TextNumber) and usual.form == "number":
             usual.may_narrow = True
-            column = sql_text.quoted_name(name)
-            replaced.append(f"{usual.number_of(column)} as {column}")
-    if not replaced:
+            conversions[place] = usual.as_computed
+    if not conversions:
         return dataset
-    return database.from_arrow(dataset).project(f"* replace ({', '.join(replaced)})")
+    return database.from_arrow(dataset).project(replacements(conversions))
 
 
 def _check_text(
@@ -437,16 +432,10 @@ def _check_text(
 ) -> None:
     """Refuse numbers that stay text although the query compares them. Warn if it may."""
     for place, usual in table.usual_types.items():
-        if isinstance(usual, TextNumber):  # It has refused the query if it had to.
-            continue
-        if usual.form == "text" and name_in_query(place) in uses.compared:
+        if usual.form == "text" and usual.is_compared and not usual.is_text:
             raise NumbersInText(table.topic.name, place, wanted.option)
-        if usual.form == "text":
-            fix = wanted.option(declaration_of(place, pa.float64()))
-            warn(
-                f"{table.topic.name}: {text_of_place(place)} is text, "
-                f"so its numbers may be compared as text; {fix} makes numbers"
-            )
+        if usual.form == "text" and uses.may_compare(name_in_query(place)):
+            warn(as_text_warning(table.topic.name, place))
 
 
 def _check_time_zone(database: Any, warn: Callable[[str], None]) -> None:
@@ -648,9 +637,9 @@ def _with_one_spelling(
     batch: pa.RecordBatch, table: TopicTable, columns: Sequence[str]
 ) -> pa.RecordBatch:
     for place, usual in table.usual_types.items():
-        if usual.has_spellings and place[0] in columns:
+        if usual.is_json and place[0] in columns:
             index = batch.schema.get_field_index(place[0])
-            batch = batch.set_column(index, place[0], respelled(batch[index], place[1:], usual))
+            batch = batch.set_column(index, place[0], with_one_spelling(batch[index], place[1:]))
     return batch
 
 

@@ -16,13 +16,17 @@ from raftlog.base.text.decoding import NotText
 from raftlog.base.text.display import counted
 from raftlog.base.text.file_kinds import kind_of
 from raftlog.clients.connection.errors import InvalidArgument, file_error
+from raftlog.clients.records.formats.values import parsed
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.clients.records.text.input import opened
 from raftlog.clients.records.text.input_formats import JSON_NAME
 
+from ..decoding import decoded_values
+from ..formats.rule import type_for
+from ..formats.summary import NOTHING, NUMBERS, STRINGS, Form, Summary
 from ..query_uses import ColumnUses, TableUses
-from ..usual_types import UsualType
-from .csv import VOTES_MAX, FileView, TextColumn
+from ..text_numbers import TextNumber
+from .csv import CELLS_AT_ONCE, FileView, TextColumn
 from .dates import DAY, Dates, dates_of
 from .doubts import Doubt
 from .files import IS_NULL_WORD, FileReference, filename_option, struct_of
@@ -72,11 +76,17 @@ def json_views(
         texts = {}
         spellings = {}
         for place, kind in fields_of(rows):
-            if kind != "JSON":
+            summary = _summary_of(values_at(rows, place)) if kind == "JSON" else NOTHING
+            is_text = bool(is_json) and type_for(summary) == pa.string()
+            if is_text:
+                spellings[place] = "json_extract_string(_0, '$')"
+            if not (summary.forms & NUMBERS or (is_json and summary.forms & STRINGS)):
                 continue
-            text = _json_column(values_at(rows, place), file.name, text_of_place(place))
-            if usual := text.usual:
-                texts[place] = text
+            usual = TextNumber.in_file(file.name, place, summary, is_json=not is_text)
+            has_gaps = Form.NULL_WORD in summary.forms and not usual.has_words
+            warning = f"{file.name}: {text_of_place(place)} has words such as 'n/a', which are null"
+            texts[place] = TextColumn(usual, [warning] * has_gaps, has_only_gaps=has_gaps)
+            if not is_text:
                 is_short = f"length(_0) <= {DOUBLE_DIGITS} and json_type(_0) <> 'VARCHAR'"
                 spellings[place] = f"coalesce(if({is_short}, to_json({usual.as_usual}), null), _0)"
         if texts or is_json:
@@ -107,7 +117,7 @@ def _in_utf_8(file: FileReference, copy: Path) -> Path:
 def _read_json(
     database: Any, file: FileReference, start: str, words: Set[str], uses: TableUses
 ) -> Dates:
-    """Read a file with DuckDB's sampled types. Later rows widen them, but text stays text.
+    """Read a file with DuckDB's sampled types. Later rows widen them.
 
     `start` is the call of `read_json` without its closing bracket.
     """
@@ -119,17 +129,9 @@ def _read_json(
         if _objects_in(sample) <= _objects_in(rows):
             break
     kinds = dict(fields_of(rows))
-    as_text = {
-        place: "json_extract_string(_0, '$')"
-        for place, kind in fields_of(sample)
-        if (kind, kinds.get(place)) == ("VARCHAR", "JSON")
-        and not _has_numbers(values_at(rows, place))  # The sample may have only `n/a`.
-    }
-    if as_text:
-        rows = database.sql(with_replaced(f"{whole}, hive_partitioning = false)", as_text))
     found = types_of(rows)
     filename = filename_option(list(found), words)
-    guessed = with_replaced(f"{whole}{filename})", as_text)
+    guessed = f"{whole}{filename})"
     # `columns` finds no values under a name that DuckDB has made up.
     if list(found) == ["json"] or _has_renamed_field(rows):
         return Dates(guessed, [])
@@ -174,24 +176,10 @@ def _has_renamed_field(rows: Any) -> bool:
     return not set(map(str.lower, originals)).isdisjoint(map(str.lower, names))
 
 
-def _has_numbers(values: Any) -> bool:
-    """True if most of the first JSON values are numbers. Words such as `n/a` do not count."""
-    double = UsualType.of(pa.float64(), is_json=True)
-    first = values.filter(f"not {IS_NULL_WORD.replace('_0', double.as_text)}").limit(VOTES_MAX)
-    ((has_numbers,),) = first.aggregate(f"2 * count({double.as_usual}) > count(*)").fetchall()
-    return bool(has_numbers)
-
-
-def _json_column(values: Any, file: str, column: str) -> TextColumn:
-    if not _has_numbers(values):
-        return TextColumn()
-    whole, double = (UsualType.of(kind, is_json=True) for kind in (pa.int64(), pa.float64()))
-    is_null_word = IS_NULL_WORD.replace("_0", double.as_text)
-    counts = (
-        f"count(*), count({whole.as_usual}), count({double.as_usual}), count_if({is_null_word})"
-    )
-    ((count, integers, numbers, gaps),) = values.aggregate(counts).fetchall()
-    warning = f"{file}: {column} is null in {counted(count - numbers, 'row')} without a number"
-    usual = whole if integers == numbers else double
-    warnings = [warning] if count > numbers else []
-    return TextColumn(usual, warnings, has_only_gaps=0 < gaps == count - numbers)
+def _summary_of(values: Any) -> Summary:
+    """Summarise a column of JSON, without looking into its objects and lists."""
+    texts = values.project("if(json_type(_0) in ('OBJECT', 'ARRAY'), '[]', _0::varchar)")
+    summary = NOTHING
+    for batch in texts.to_arrow_reader(CELLS_AT_ONCE):
+        summary |= Summary.of(decoded_values(parsed, batch[0].unique()))
+    return summary

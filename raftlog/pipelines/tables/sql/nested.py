@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -42,18 +43,21 @@ def values_at(rows: Any, place: Place) -> Any:
 
 def with_replaced(query: str, conversions: dict[Place, str]) -> str:
     """Return a query whose fields are converted. Each conversion is SQL for the value `_0`."""
-    if not conversions:
-        return query
+    return f"select {replacements(conversions)} from ({query})" if conversions else query
+
+
+def replacements(conversions: dict[Place, str]) -> str:
+    """Return the star that selects the converted fields."""
     items = [
         f"{_replaced(quoted_name(name), inner)} as {quoted_name(name)}"
         for name, inner in _by_first_step(conversions).items()
     ]
-    return f"select * replace ({', '.join(items)}) from ({query})"
+    return f"* replace ({', '.join(items)})"
 
 
 def _replaced(value: str, conversions: dict[Place, str]) -> str:
     if () in conversions:
-        return conversions[()].replace("_0", value)
+        return re.sub(r"\b_0\b", lambda _: value, conversions[()])
     steps = _by_first_step(conversions)
     if ITEM in steps:
         return f"list_transform({value}, lambda _item: {_replaced('_item', steps[ITEM])})"

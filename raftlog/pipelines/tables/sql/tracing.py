@@ -115,7 +115,9 @@ class Tracer:
         united = []
         for index, same in enumerate(alike):
             usual = _united(same)
-            if usual and not all(each.usual for each in same):
+            # Beside other values, text with words stays text.
+            is_kept = is_mixed(usual) and not has_json(usual) and combined(usual[()]).has_words
+            if usual and not is_kept and not all(each.usual for each in same):
                 if kind == "UNION_BY_NAME" or not is_mixed(usual) or not has_json(usual):
                     raise Untraceable(usual)
                 usual = self._with_ordinary(operands_of(node), same, index)
