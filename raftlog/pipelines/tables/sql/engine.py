@@ -29,7 +29,6 @@ from raftlog.base.extras import require_version
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.connection.progress import OnProgress
 from raftlog.clients.records.record_reader.reader import Events
-from raftlog.clients.records.schemas.declared_types import text_of_place
 from raftlog.pipelines.job_state.results import has_versions
 
 from .. import SAMPLE_DEFAULT

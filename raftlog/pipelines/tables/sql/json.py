@@ -13,7 +13,6 @@ import pyarrow as pa
 
 from raftlog.base.text.compression import START_BYTES, lines_in
 from raftlog.base.text.decoding import NotText
-from raftlog.base.text.display import counted
 from raftlog.base.text.file_kinds import kind_of
 from raftlog.clients.connection.errors import InvalidArgument, file_error
 from raftlog.clients.records.formats.values import parsed
@@ -29,7 +28,7 @@ from ..text_numbers import TextNumber
 from .csv import CELLS_AT_ONCE, FileView, TextColumn
 from .dates import DAY, Dates, dates_of
 from .doubts import Doubt
-from .files import IS_NULL_WORD, FileReference, filename_option, struct_of
+from .files import FileReference, filename_option, struct_of
 from .nested import fields_of, types_of, values_at, with_replaced
 from .text import quoted_string
 
