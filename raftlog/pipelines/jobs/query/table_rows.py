@@ -31,6 +31,7 @@ from raftlog.pipelines.tables.changes.change import (
     completed,
     guessed_fields,
 )
+from raftlog.pipelines.tables.changes.kinds import JSONB, TEXT
 from raftlog.pipelines.tables.changes.layout import (
     EVENT_US,
     UNAVAILABLE,
@@ -39,9 +40,9 @@ from raftlog.pipelines.tables.changes.layout import (
     declared_kinds,
 )
 from raftlog.pipelines.tables.changes.meanings import Meanings, meanings_of
-from raftlog.pipelines.tables.changes.null_word_rows import clear_null_words
 from raftlog.pipelines.tables.changes.open_decimals import NUMERIC_TEXT, too_narrow, widened
 from raftlog.pipelines.tables.changes.parsing import ChangeParser, horizon_after, obstacle
+from raftlog.pipelines.tables.changes.plain_json import adapted, guessed_numbers, respell
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.columns import ERROR, KEY, OFFSET, PARTITION, TIMESTAMP
 from raftlog.pipelines.tables.decoding import Decoder, null_word_warner
@@ -249,7 +250,8 @@ class ChangedRows(TableRows):
         self._definition = definition
         self._numbers: Mapping[Place, TextNumber] = {}
         self._defined = {column.field for column in columns}
-        self._layout = ChangeLayout(is_upsert=True, columns=columns).declaring(declared, Naming())
+        self._layout = ChangeLayout(is_upsert=True, columns=columns, summaries={})
+        self._layout = self._layout.declaring(declared, Naming())
         self._unused = {each.field for each in self._layout.columns if not self._may_use(each.name)}
         if self._may_use(UNAVAILABLE):  # This column tells about all fields.
             self._unused.clear()
@@ -343,11 +345,22 @@ class ChangedRows(TableRows):
     def _layout_for(self, changes: list[Change]) -> ChangeLayout:
         """Widen the columns for these changes, and return those that the query may use."""
         is_needed = {*self._wanted.uses.texts, *self._wanted.json_names}.__contains__
-        clear_null_words(changes, self._layout, self._on_null_word, is_needed=is_needed)
-        layout = self._layout.grown(changes, Naming())
-        for column in layout.texts_with_numbers(changes):
+        has_rows = len(self.rows) > 0
+        layout, changed, _, _ = adapted(
+            self._layout,
+            changes,
+            Naming(),
+            has_rows=has_rows,
+            converts_cells=True,
+            keeps_words=is_needed,
+        )
+        respell(changes, layout, self._on_null_word)
+        with_numbers = {each.column.field for each in changed} | guessed_numbers(changes)
+        for column in layout.columns if has_rows else ():
             place = (column.name,)
-            if place not in self._numbers and self._wanted.uses.may_compare(name_in_query(place)):
+            is_text = column.kind in (TEXT, JSONB) and not column.is_declared
+            is_new = is_text and column.field in with_numbers and place not in self._numbers
+            if is_new and self._wanted.uses.may_compare(name_in_query(place)):
                 raise NumbersInText(self._topic.name, (column.field,), self._advice)
         narrow = too_narrow(layout, changes)
         self._layout = layout.replacing({each: widened(each, narrow[each]) for each in narrow})

@@ -15,6 +15,8 @@ paused.py        keeps that group from expiring during a pause
 turns.py         lets several sinks share threads
 destinations.py  tells which topics a sink has, and the table of each one
 versions.py      refuses to append the target of a window or a view
+advice.py        stops at a guessed type that can't change, and names the ways to continue
+stored_values.py gives back the values of rows, so that they can be decoded again
 checks.py        finds what would keep a sink from working, for `raftlog jobs check`
 
 source/          the cursor
@@ -37,9 +39,6 @@ origin          What a copy stores of its source's definition.
 stage           The next version of a copy, while it is built from a new snapshot.
 set back        Rolled back to an earlier version of the table, usually by another program.
 whole values    Values that are text or bytes. They have no fields, and fill the column `value`.
-misfit          A field of one record that its column can't hold.
-MIXED           The type of a field that has both text and numbers or booleans. It is stored as
-                text.
 place           For a Store, its path or name. For a field, the path of names that leads to it.
 """
 

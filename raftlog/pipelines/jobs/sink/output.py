@@ -294,6 +294,16 @@ class Output:
         del parts, bad  # Merging small files needs the memory.
         self.finish(committed)
 
+    def commit_summaries(self, empty: pa.Table) -> None:
+        """Commit a layout that has only new summaries, just before the rows that they cover.
+
+        A lake takes no rows together with a layout. Raises Overtaken.
+        """
+        stored = self.store.state
+        if stored is not None and stored.layout != self.layout:
+            state = stored._replace(topic_id=self.cursor.topic_id, layout=self.layout)
+            self.store.commit(state, empty)
+
     def finish(self, committed: Committed) -> None:
         """Report a commit, and tidy its tables."""
         self.progress.note_commit(committed.rows + committed.errors)

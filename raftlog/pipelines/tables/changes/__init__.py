@@ -9,9 +9,9 @@ whole_rows.py  the fast path: decodes a chunk of inserts and updates into column
 encodings.py   the types and values of Debezium, Kafka Connect and Avro
 kinds.py       the names of types, and the common type of two types
 layout.py      the columns of a table, and how they grow
+plain_json.py  chooses the kinds of the fields that have no schema
 arrow_rows.py  converts changes to Arrow, for Delta, Iceberg, `read` and SQL
 open_decimals.py  chooses the Arrow type of a `numeric` without a fixed scale
-null_word_rows.py  makes words such as `n/a` null among numbers
 meanings.py    what the columns of a captured table are in PostgreSQL, for SQL
 letter_case.py  the letters whose case DuckDB changes differently from PostgreSQL
 latest.py      the table that results from a topic's changes, for `read` and SQL

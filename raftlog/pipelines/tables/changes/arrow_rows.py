@@ -21,7 +21,6 @@ from raftlog.base.text import exact_json
 from raftlog.base.text.times import fraction_of
 from raftlog.clients.records.formats.problems import Mismatch
 from raftlog.clients.records.formats.values import (
-    NOT_FINITE_NAMES,
     Cell,
     boolean_of,
     decimal_of,
@@ -29,7 +28,7 @@ from raftlog.clients.records.formats.values import (
 )
 from raftlog.clients.records.schemas.declared_types import text_of_place
 
-from ..columns import KEY, OFFSET, PARTITION, TIMESTAMP, TIMESTAMP_TYPE
+from ..columns import KEY, OFFSET, PARTITION, RAW_VALUE, TIMESTAMP, TIMESTAMP_TYPE
 from ..declared import as_option
 from ..formats.simple_values import INT64, exact_double, fitting
 from ..formats.types import DECIMAL_DIGITS_MAX, Type
@@ -192,6 +191,8 @@ def table_of(changes: Sequence[Change], layout: ChangeLayout) -> pa.Table:
     ]
     for field, values in zip(OWN_COLUMNS, own, strict=True):
         columns[field.name] = pa.array(values, field.type)
+    if layout.keeps_bytes:
+        columns[RAW_VALUE] = pa.array([each.raw_value for each in changes], pa.binary())
     return pa.table(columns)
 
 
@@ -253,6 +254,8 @@ def changes_of(
             unavailable=lacking[:count],
             event_us=row[EVENT_US],
             misfits=lacking[count:],
+            json=row.get(RAW_VALUE),
+            is_respelled=True,
         )
 
 
@@ -277,17 +280,6 @@ def retyped(
             reason = _reason(column, value, option)
             raise ValueError(f"a row in the table does not fit: {reason}") from None
     return pa.array(found, arrow_type(column.arrow_kind))
-
-
-def as_json(values: pa.ChunkedArray, old: Column) -> pa.Array:
-    """Convert the stored strings or numbers of plain JSON to JSON. There, NaN is a string."""
-
-    def convert(value: Any) -> str:
-        is_string = old.kind == kinds.TEXT or value in NOT_FINITE_NAMES
-        return exact_json.dumps(value).decode() if is_string else text_of(value)
-
-    found = map(_as_json_value, values.to_pylist())
-    return pa.array([None if each is None else convert(each) for each in found], pa.string())
 
 
 def _without_padding(value: Any) -> Any:

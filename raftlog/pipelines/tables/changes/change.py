@@ -50,6 +50,12 @@ class Change(msgspec.Struct, gc=False):
     is_keyless: bool = False  # True if `key` was made for the row. See keyless.py.
     old_digest: str | None = None  # The digest of the keyless row that it updates or deletes.
     old_key: str | None = None  # The key of that row, once it is found.
+    json: bytes | None = None  # The object of a plain record without a schema.
+    is_respelled: bool = False  # True if only `json` can give back the values of its row.
+
+    @property
+    def raw_value(self) -> bytes | None:
+        return self.json if self.is_respelled else None
 
     @property
     def lacking(self) -> tuple[str, ...]:

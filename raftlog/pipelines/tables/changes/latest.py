@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Generator
 from contextlib import closing
+from functools import partial
 
 import msgspec
 import pyarrow as pa
 
-from raftlog.base.text.exact_json import dumps
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.declared_types import Place
@@ -18,7 +18,6 @@ from ..client import TableClient
 from ..columns import ERROR
 from ..declared import Wanted
 from ..decoding import null_word_warner
-from ..formats.types import JSON
 from ..query_uses import name_in_query
 from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
 from ..table import Cut, TopicTable, within
@@ -37,19 +36,18 @@ from .change import (
     split_key_warning,
     unavailable_warning,
 )
-from .layout import ChangeLayout, Column, Naming, declared_kinds, is_of_kind
+from .layout import ChangeLayout, Column, Naming, declared_kinds
 from .meanings import meanings_of
-from .null_word_rows import clear_null_words
 from .open_decimals import NUMERIC_TEXT, doubles_warning, too_narrow, widened
 from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
+from .plain_json import adapted, respell
 
 
 class LatestRows(TopicTable):
     """The newest row of each key. It is held in memory, because any record can add a column.
 
     As in any other topic's table, a value that does not fit is null, and its row has the reason.
-    Guessed numbers with other values among them are JSON. A captured table has the columns of its
-    definition.
+    A captured table has the columns of its definition.
     """
 
     def __init__(
@@ -129,22 +127,14 @@ class LatestRows(TopicTable):
     def _table(self, events: Events, wanted: Wanted) -> pa.Table:
         changes = list(NetChanges(self._net.rows.values(), horizon=self._horizon).rows.values())
         changes.sort(key=lambda change: (change.partition, change.offset))
-        # A query may ask for the words, as in `price <> 'n/a'`.
-        needed = {*wanted.uses.texts, *wanted.json_names}
-        clear_null_words(
-            changes,
-            ChangeLayout(is_upsert=True).declaring(self._declared, Naming()),
-            null_word_warner(self.topic.name, events.warn),
-            is_needed=lambda field: name_in_query((field,)) in needed,
-        )
         newest = list(map(msgspec.structs.replace, self._newest))
-        layout = self._layout_for(changes, newest)
+        layout = self._layout_for(changes, newest, wanted)
         # Without a schema, a value that has replaced a placeholder is not in its row's form.
         fields = {name for row in changes for name, value in row.row.items() if value is not None}
         fields -= {column.field for column in layout.columns}
         kept = {name: kind for name, kind in self._kinds.items() if name in fields}
-        mixed = layout.mixed_fields(changes)
         layout = layout.declaring(kept | self._declared, Naming())
+        respell(changes, layout, null_word_warner(self.topic.name, events.warn))
         for change in changes:
             offset, error = self._errors.get((change.partition, change.key or ""), (None, None))
             if offset == change.offset:
@@ -155,17 +145,26 @@ class LatestRows(TopicTable):
         self._warn(changes, events)
         narrow = too_narrow(layout, changes)
         layout = layout.replacing({each: widened(each, values) for each, values in narrow.items()})
-        return self._converted(changes, layout, mixed)
+        return self._converted(changes, layout)
 
-    def _layout_for(self, changes: list[Change], newest: list[Change]) -> ChangeLayout:
+    def _layout_for(
+        self, changes: list[Change], newest: list[Change], wanted: Wanted
+    ) -> ChangeLayout:
         """Return the columns. Remove the values of those that the source has dropped."""
-        layout = ChangeLayout(is_upsert=True)
+        # A query may ask for the words, as in `price <> 'n/a'`.
+        needed = {*wanted.uses.texts, *wanted.json_names}
+        grown = partial(
+            adapted,
+            naming=Naming(),
+            has_rows=False,
+            keeps_words=lambda field: name_in_query((field,)) in needed,
+        )
+        layout = ChangeLayout(is_upsert=True, summaries={})
         if self.definition is None:
-            return layout.grown(changes or newest, Naming())
+            return grown(layout, changes or newest).layout
         current = columns_of(self.definition)
         if not self._is_current:
-            layout = layout.grown(changes or newest, Naming())
-            return _renamed(layout, current)
+            return _renamed(grown(layout, changes or newest).layout, current)
         fields = {column.field for column in current} | self._declared.keys()
         checked = self.definition.checked_offsets
         # The newest events may have a column that the capture has not described yet.
@@ -173,43 +172,21 @@ class LatestRows(TopicTable):
         fields.update(*(form.kinds for form in newer))
         _keep_fields(changes, fields)
         # Rows from before a migration widen a type, until the capture has read them again.
-        layout = layout._replace(columns=current).grown(changes, Naming())
+        layout = grown(layout._replace(columns=current), changes).layout
         kept = (column for column in layout.columns if column.field in fields)
         return layout._replace(columns=tuple(kept))
 
-    def _converted(self, changes: list[Change], layout: ChangeLayout, mixed: list[str]) -> pa.Table:
-        """Return the rows, in which the `mixed` fields are JSON."""
-        as_json = {
-            column.name: _json_column(changes, column.field)
-            for column in layout.columns
-            if column.field in mixed
-        }
-        # The other values in those columns are errors only for a query that computes with them.
-        parts = [
-            msgspec.structs.replace(each, row={name: each.row.pop(name, None) for name in mixed})
-            for each in (changes if mixed else ())
-        ]
-        kinds = {column.field: column.kind for column in layout.columns}
-        odd = [_odd_value(part.row, kinds) for part in parts]
-        for part, reason in convert_rows(parts, layout):
-            part.error = reason
+    def _converted(self, changes: list[Change], layout: ChangeLayout) -> pa.Table:
         for change, reason in convert_rows(changes, layout):
             change.error = reason
-        errors = pa.array([change.error for change in changes], pa.string())
-        for change, part, problem in zip(changes, parts, odd, strict=False):
-            change.row |= part.row
-            change.error = change.error or problem or part.error
         rows = table_of(changes, layout)
         self.meanings = meanings_of(self.definition, layout, rows, {}, self._query)
-        all_errors = pa.array([change.error for change in changes], pa.string())
-        self._narrow_rows = rows.append_column(ERROR, all_errors)
+        errors = pa.array([change.error for change in changes], pa.string())
+        rows = self._narrow_rows = rows.append_column(ERROR, errors)
         for column in layout.columns:
             if column.arrow_kind == NUMERIC_TEXT:
                 self._compute_as_double(column.name)
-        for name, values in as_json.items():
-            self._usual_types[(name,)] = UsualType("double", is_json=True)
-            rows = rows.set_column(rows.schema.get_field_index(name), name, values)
-        return rows.append_column(ERROR, errors)
+        return rows
 
     def _compute_as_double(self, name: str) -> None:
         """Let a query sort and compute with numbers that only text can hold."""
@@ -250,10 +227,8 @@ class LatestRows(TopicTable):
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
         rows = self._rows
         for (name,), usual in self._usual_types.items():
-            if usual.is_computed and usual.name == "double" and not usual.is_json:
+            if usual.is_computed and usual.name == "double" and not isinstance(usual, TextNumber):
                 events.warn(doubles_warning(self.topic.name, name))
-        if any(usual.is_computed for usual in self._usual_types.values()):
-            rows = rows.drop_columns(ERROR).append_column(ERROR, self._narrow_rows[ERROR])
         for batch in rows.to_batches(ROWS_MAX):
             yield Chunk(batch, {})
 
@@ -273,15 +248,3 @@ def _keep_fields(changes: list[Change], fields: set[str]) -> None:
         if not change.row.keys() <= fields:
             change.row = {name: value for name, value in change.row.items() if name in fields}
             change.unavailable = tuple(name for name in change.unavailable if name in fields)
-
-
-def _odd_value(row: dict[str, object], kinds: dict[str, str]) -> str | None:
-    """Return the reason for the first value that SQL does not compute with."""
-    odd = (name for name, value in row.items() if not is_of_kind(value, kinds[name]))
-    return next((f"the row has another type in {name}" for name in odd), None)
-
-
-def _json_column(changes: list[Change], field: str) -> pa.Array:
-    values = (change.row.get(field) for change in changes)
-    texts = [None if each is None or type(each) is bytes else dumps(each) for each in values]
-    return pa.array(texts, pa.string()).cast(JSON)

@@ -3,8 +3,6 @@
 Delta, Iceberg and DuckDB have decimals of 38 digits with a fixed scale. A plain `numeric` has
 neither limit: `1 / 3.0` has 20 digits after the point. Such an open column begins with the scale
 18. It takes another scale if its values need that, and becomes text if no scale holds them all.
-
-A guessed column of longs or doubles becomes an open one at a number that it would not hold.
 """
 
 from __future__ import annotations
@@ -14,16 +12,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
-from msgspec import Raw
-
 from raftlog.clients.records.captured.values import SPECIAL_DECIMALS
-from raftlog.clients.records.formats.problems import Mismatch
 
-from ..formats.simple_values import DOUBLE_WHOLE_MAX, INT64, SAFE_DIGITS, exact_double
 from ..formats.types import DECIMAL_DIGITS_MAX
-from .change import Change, guessed_fields
+from .change import Change
 from .encodings import text_of
-from .kinds import BIGINT, NUMBER, NUMERIC, parts_of
+from .kinds import NUMERIC, parts_of
 from .layout import ChangeLayout, Column
 
 OPEN_SCALE: Final = 18
@@ -39,22 +33,12 @@ def scale_of(kind: str) -> int:
 
 def too_narrow(layout: ChangeLayout, changes: Sequence[Change]) -> dict[Column, list[Any]]:
     """Return the columns that `widened` must change for these changes, with their values."""
-    guessed = guessed_fields(changes)
     values = {
         column: [change.row.get(column.field) for change in changes]
         for column in layout.columns
-        if is_open(column) or is_open_double(column) or _is_open_long(column, guessed)
+        if is_open(column) and column.field not in (layout.summaries or ())
     }
     return {column: each for column, each in values.items() if not holds(column, each)}
-
-
-def is_open_double(column: Column) -> bool:
-    """True if the column is a double that may have to become a decimal."""
-    return column.kind == NUMBER and not column.is_declared
-
-
-def _is_open_long(column: Column, guessed: set[str]) -> bool:
-    return column.kind == BIGINT and column.field in guessed and not column.is_declared
 
 
 def is_open(column: Column) -> bool:
@@ -67,42 +51,14 @@ def is_open(column: Column) -> bool:
 
 def holds(column: Column, values: Iterable[Any]) -> bool:
     """True if a wider type would hold no more of these values than the column does."""
-    if column.kind == BIGINT:
-        beyond = [each for each in values if type(each) is int and each not in INT64]
-        return not any(map(_fits_decimal, beyond))
-    if column.kind == NUMBER:
-        return not any(map(_fits_decimal, filter(_is_rounded, values)))
     scale = scale_of(column.arrow_kind)
     plain = re.compile(rf"-?[0-9]{{0,{DECIMAL_DIGITS_MAX - scale}}}(\.[0-9]{{0,{scale}}})?")
     others = [each for each in values if type(each) is not str or not plain.fullmatch(each)]
     return widened(column, others) == column
 
 
-def _is_rounded(value: Any) -> bool:
-    """True for a number whose digits a double does not keep. Short ones skip the slow check."""
-    if type(value) is int:
-        is_short = abs(value) <= DOUBLE_WHOLE_MAX
-    elif type(value) is Raw:
-        is_short = len(value) <= SAFE_DIGITS
-    else:
-        return False
-    try:
-        if not is_short:
-            exact_double(value)
-    except Mismatch:
-        return True
-    return False
-
-
-def _fits_decimal(number: Any) -> bool:
-    """False for a stray value such as 1e400, which must not turn a column into text."""
-    return widened(Column("", "", NUMERIC), [number]).held_as != NUMERIC_TEXT
-
-
 def widened(column: Column, values: Iterable[Any]) -> Column:
     """Return an open column in the type nearest to its own that holds all these values."""
-    if column.kind in (BIGINT, NUMBER):
-        column = column._replace(kind=NUMERIC)
     suffix = "[]" * parts_of(column.kind).is_array
     as_text = column._replace(held_as=NUMERIC_TEXT + suffix)
     scale_min = 0

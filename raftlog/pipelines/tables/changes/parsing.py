@@ -8,7 +8,7 @@ and else the values.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -327,7 +327,21 @@ class ChangeParser:
             self._read_json(change, data, None)
             return
         plan = self._plan(None, None, False, (*row,), (*map(type, row.values()),), types_header)
+        change.json = data
         _take_row(change, row, plan)
+
+    def parse_again(self, texts: Iterable[bytes]) -> list[Change]:
+        """Return the rows of the JSON objects that a table gives back. Raises ValueError."""
+        changes = []
+        for text in texts:
+            changes.append(change := Change(0, 0, NO_TIME, None))
+            change.json = text
+            try:
+                row = exact_json.loads(text)
+                _take_row(change, row, self._guessed_plan(row, False))
+            except UNREADABLE as problem:
+                raise ValueError(f"a row in the table does not fit: {problem}") from None
+        return changes
 
     def _read_plain(self, change: Change, data: bytes, schema: bytes | None) -> None:
         try:
@@ -339,6 +353,8 @@ class ChangeParser:
                 raise Mismatch("it is not a JSON object")
             row = {VALUE: data if self._declared.get(VALUE) == "bytea" else data.decode()}
             schema = None
+        elif schema is None:
+            change.json = data
         self._take_plain(change, row, schema)
 
     def _take_envelope(
@@ -384,6 +400,7 @@ class ChangeParser:
         literals |= {self._renamed.get(field, field) for field in literals}
         change.unavailable = tuple(field for field in fields if field not in literals)
         row |= dict.fromkeys(change.unavailable)
+        change.json = None  # Its row also has values of earlier records.
 
     def _guessed_plan(self, row: dict[str, Any], is_envelope: bool) -> Plan:
         return self._plan(None, None, is_envelope, (*row,), (*map(type, row.values()),))

@@ -396,7 +396,7 @@ def _of_cells(cells: pa.Array, known: Summary, *, depth: int) -> Summary:
         return _of_integers(list(map(int, numbers)))
     if kind == pa.string() and Form.WORD not in known.forms:
         return reduce(or_, _of_string_cells(cells.drop_null()))
-    if kind == JSON and known.forms <= {Form.OBJECT} and not known.fields:  # All were `{}`.
+    if kind == JSON and known.forms <= {Form.OBJECT}:  # No field of its objects has had a value.
         texts = cells.storage.drop_null().unique().to_pylist()
         return _of_values(list(map(parsed, texts)), depth=depth)
     return NOTHING

@@ -135,6 +135,15 @@ class MemoryStore(LakeStore):
     def column(self, name="v"):
         return self.read()[name].to_pylist()
 
+    def forget_summaries(self):
+        """Make it a table of layout 4. Its rows must not need their bytes."""
+        table = self._table
+        stored = json.loads(table.state.layout.text()) | {"version": 4}
+        stored.pop("summaries", None)
+        stored["values"].pop("summary", None)
+        table.state = table.state._replace(layout=Layout.parse(json.dumps(stored)))
+        table.schema = table.schema.remove(table.schema.get_field_index("_raw_value"))
+
     def _load(self, topic_id):
         state = self._table.state
         return state and state._replace(layout=Layout.parse(state.layout.text()))
@@ -184,12 +193,3 @@ class MemoryStore(LakeStore):
 
     def _tidy(self):
         pass
-
-
-def exact(text):
-    """Parse JSON, so that `2.5` equals `2.50`, and a null field equals a missing one."""
-
-    def without_nulls(pairs):
-        return {name: value for name, value in pairs if value is not None}
-
-    return json.loads(text, parse_float=Decimal, object_pairs_hook=without_nulls)

@@ -17,11 +17,11 @@ import pyarrow as pa
 import pytest
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from deltalake import write_deltalake
+from raftlog.pipelines.jobs.sink.appends.advice import NEW_TABLE
 
 import raftlog
 from raftlog import Admin, Record
 from raftlog.pipelines.jobs.sink.appends import column_choice
-from raftlog.pipelines.jobs.sink.appends.advice import NEW_TABLE
 from raftlog.pipelines.jobs.sink.appends.builder import AppendBuilder
 from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore
 from raftlog.pipelines.jobs.sink.stores.layout import Layout

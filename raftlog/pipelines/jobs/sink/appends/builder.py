@@ -5,6 +5,7 @@ It decodes the records for the table's layout. column_choice.py decides when tha
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, NoReturn
 
@@ -16,15 +17,15 @@ from raftlog.pipelines.jobs.fields.watch import FieldWatch
 from raftlog.pipelines.tables.columns import ERROR, OFFSET, PARTITION
 from raftlog.pipelines.tables.lake_partitions import check_partitions
 
+from ..advice import WrongGuess, add_until
 from ..bad_records.repair import Repair
 from ..bad_records.rows import bad_rows
 from ..options import Repaired
 from ..output import Output
 from ..stores.layout import Layout
-from .column_choice import ColumnChoice
+from .column_choice import ColumnChoice, Fitted
 from .late_fields import WHOLE_VALUE_COLUMN
 from .reading import LayoutReader
-from .retyping import changes_between, retyped_rows
 
 
 class AppendBuilder:
@@ -92,18 +93,18 @@ class AppendBuilder:
             self._columns.declare(self._output.options.types)
             self._is_declared = True
 
-    def _change(self, layout: Layout) -> None:
+    def _change(self, layout: Layout, causes: Mapping[str, str]) -> None:
         """Commit a new layout.
 
         If a column changes, all rows are written again. Raises Overtaken.
         """
+        exists = self._output.store.state is not None
+        if exists and layout.has_columns_of(self._reader.layout):
+            self.resume(layout)  # The next commit of rows stores it.
+            return
         self._output.commit()  # The rows in memory have the old layout.
         with self._output.writing():
-            changes = (
-                []
-                if self._output.store.state is None
-                else changes_between(self._reader.layout, layout)
-            )
+            rewrite = self._reader.rewrite_to(layout) if exists else None
             if self._reader.layout.values.is_whole and not layout.values.is_whole:
                 self.resume(layout.rewritten())
                 unfit = f"earlier ones that do not fit them stay in {WHOLE_VALUE_COLUMN}"
@@ -111,13 +112,11 @@ class AppendBuilder:
                     f"rewriting {self._output.store.place}: the values have fields now; {unfit}"
                 )
                 self._output.store.rewrite(self._output.state(), self._reader.rows_with_fields)
-            elif changes:
+            elif rewrite and rewrite.changes:
                 self.resume(layout.rewritten())
-                self._output.warn(
-                    f"rewriting {self._output.store.place}: {', '.join(map(str, changes))}"
-                )
-                in_table = [change.named(self._output.store.column_name) for change in changes]
-                self._output.store.rewrite(self._output.state(), partial(retyped_rows, in_table))
+                changes = (f"{each}{causes.get(each.name, '')}" for each in rewrite.changes)
+                self._output.warn(f"rewriting {self._output.store.place}: {'; '.join(changes)}")
+                self._output.store.rewrite(self._output.state(), rewrite)
             else:
                 self.resume(layout)
                 check_partitions(
@@ -140,7 +139,10 @@ class AppendBuilder:
             raw = raw.filter(~is_committed)
         if not len(raw):
             return True
-        fitted = self._columns.fit(raw)
+        try:
+            fitted = self._columns.fit(raw)
+        except WrongGuess as problem:
+            return add_until(problem, raw, self.add, self._cursor)
         if fitted is None:
             return False
         rows, good = self._reader.sorted_out(fitted.rows)
@@ -173,6 +175,7 @@ class AppendBuilder:
 
     def _commit_rows(self, parts: list[Any]) -> int:
         rows = pa.Table.from_batches(parts, self._reader.empty.schema)
+        self._output.commit_summaries(self._reader.empty)
         self._output.store.commit(self._output.state(), rows)
         return len(rows)
 
@@ -186,9 +189,17 @@ class AppendBuilder:
         self._output.repaired = Repaired(added=self._output.repaired.added)
         added: list[pa.Table] = []
         for raw in repair.records():
+            rows_max = len(raw)
             while len(raw):
                 self._cursor.events.polling()
-                fitted = self._columns.fit(raw[: self._reader.table.rows_max])
+                part = raw[: min(rows_max, self._reader.table.rows_max)]
+                try:
+                    fitted = self._columns.fit(part)
+                except WrongGuess:
+                    rows_max = 1  # Only the records that need that type stay bad.
+                    fitted = (
+                        None if len(part) > 1 else Fitted(self._reader.table.decoded(part), None)
+                    )
                 if fitted is not None:  # Otherwise the columns have changed, and so may `rows_max`.
                     added.append(self._keep_repaired(fitted.rows))
                     raw = raw[len(fitted.rows) :]

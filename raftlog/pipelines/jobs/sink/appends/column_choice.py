@@ -1,56 +1,55 @@
 """Decides when the columns of a table change.
 
 New fields always add columns. A change of a type or a name rewrites all rows. A guessed type
-widens at any size, because its records would otherwise be left out. The sink makes other changes
-automatically only while the table is young. After that, the user must declare the type.
-
-Only a declaration changes a column between text and numbers. Text stays text, because it holds any
-later word. The sink stops before a value that a guessed type can't hold, and before the first
-number in a column that is text only because of words such as `n/a`.
+follows the rule of tables/formats/rule.py at any size, or the sink stops. The sink follows the
+changes of a schema only while the table is young. After that, the user must declare the type.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import cache
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import cache, partial
 from itertools import chain
-from operator import attrgetter
 from typing import Final, NamedTuple
 
 import pyarrow as pa
-from msgspec import Raw
 from pyarrow import types
 
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
+from raftlog.pipelines.tables.changes.plain_json import is_newly_mixed
 from raftlog.pipelines.tables.columns import ERROR, HEADERS, OF_RECORD, distinct
 from raftlog.pipelines.tables.declared import Wanted
-from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of, holds
-from raftlog.pipelines.tables.formats.null_words import are_null_words
+from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
 from raftlog.pipelines.tables.formats.places import simple_types, type_at, values_at
-from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
+from raftlog.pipelines.tables.formats.rule import Change, Source
+from raftlog.pipelines.tables.formats.summary import Summary
+from raftlog.pipelines.tables.formats.types import UNKNOWN, VALUE, is_number
 
-from ..stores.layout import Layout
-from ..stores.store import Store
-from .advice import (
+from ..advice import (
     NEW_TABLE,
-    advice_for,
+    cause_of,
     fractions_becoming_text,
     lost_spelling,
-    numbers_after_words,
     several_types,
     wrong_guess,
 )
-from .late_fields import may_have_fields, records_in, seem_to_be_objects, seem_to_have_schemas
-from .reading import Growth, LayoutReader, RowMisfit
-from .retyping import Change, changed_partition_column, changes_between, retyped_rows
-from .widening import is_declared, widenings
+from ..stored_values import summary_of_numbers
+from ..stores.layout import Layout, column_type
+from ..stores.store import Store
+from .late_fields import (
+    may_have_fields,
+    records_with_values,
+    seem_to_be_objects,
+    seem_to_have_schemas,
+)
+from .new_schemas import evolved
+from .reading import LayoutReader, RowMisfit
+from .rewriting import changed_partition_column
 
 # The same number of records decides the types, whether they arrive at once or one by one.
 YOUNG_ROWS_MAX: Final = SAMPLE_DEFAULT
-# The maximum rounds of widening for one chunk. Each round decodes the chunk again.
-WIDENINGS_MAX: Final = 100
 
 
 class Conflict(NamedTuple):
@@ -81,7 +80,7 @@ class ColumnChoice:
         reader: LayoutReader,
         store: Store,
         *,
-        change: Callable[[Layout], None],
+        change: Callable[[Layout, Mapping[str, str]], None],
         commit: Callable[[], None],
         warn: Callable[[str], None],
         on_renaming: Callable[[Place, Place, str], None],
@@ -96,8 +95,6 @@ class ColumnChoice:
         self._warn_once = cache(warn)
         self._is_large = False
         self._has_warned_of_fields = False
-        # The changes of guessed types that a row prevents. To find that out reads a whole column.
-        self._refused: set[tuple[Change, ...]] = set()
 
     def create(self, layout: Layout) -> None:
         """Create the table with its first layout."""
@@ -123,59 +120,108 @@ class ColumnChoice:
         """Give the table the columns that these records need, and decode the records.
 
         Return None if the new columns change the size limits of a chunk. The caller must then read
-        the records again.
+        the records again. Raises WrongGuess if a guessed column can't get the type that they need.
         """
         if (layout := self._layout_with_fields(raw)) is not None:
             self._adopt(layout)
             return None
 
-        before = self._reader.table
-        rows = before.decoded(raw)
-        if (growth := self._reader.growth(raw, rows)) is not None:
-            self._grow(growth)
-        table = self._reader.table
-        if (before.rows_max, before.part_bytes) != (table.rows_max, table.part_bytes):
-            return None
-        if table is not before:
-            rows = table.decoded(raw)
+        # A record reports only its first misfit, so each round may find more of them.
+        while True:
+            before = self._reader.table
+            rows = before.decoded(raw)
+            misfits = list(self._reader.misfits(raw, rows))
+            self._grow(raw, rows, misfits)
+            if self._reader.table is before:
+                self._follow_schemas(misfits)
+            table = self._reader.table
+            if (before.rows_max, before.part_bytes) != (table.rows_max, table.part_bytes):
+                return None
+            if table is before:
+                break
         self._warn_of_hidden_fields(raw)
 
-        misfits = list(self._reader.misfits(raw, rows))
-        for _ in range(WIDENINGS_MAX):
-            if not self._widen(misfits, rows):
-                break
-            rows = self._reader.table.decoded(raw)
-            misfits = list(self._reader.misfits(raw, rows))
-        conflicts = (self._conflict(each, rows) for each in sorted(misfits, key=attrgetter("row")))
-        return Fitted(rows, next(filter(None, conflicts), None))
+        row = min((each.row for each in misfits if each.misfit.is_evolved), default=None)
+        if row is None:
+            return Fitted(rows, None)
+        cause = f"its schema has a type that the table's column can't hold: {rows[ERROR][row]}"
+        return Fitted(rows, Conflict(row, cause))
 
-    def _conflict(self, found: RowMisfit, rows: pa.RecordBatch) -> Conflict | None:
-        """Return None if the misfit only makes its record bad."""
-        row, part, misfit = found
-        if misfit.is_evolved:
-            cause = "its schema has a type that the table's column can't hold"
-            return Conflict(row, f"{cause}: {rows[ERROR][row].as_py()}")
+    def _grow(
+        self, raw: pa.RecordBatch, rows: pa.RecordBatch, misfits: Sequence[RowMisfit]
+    ) -> None:
+        """Add the new fields of these records, and apply the rule to them. Raises WrongGuess."""
+        values: dict[Place, object] = {}  # The first that does not fit, for each field.
+        stored = {}
+        for _, part, misfit in misfits:
+            if part == "value" and not misfit.is_evolved:
+                values.setdefault(misfit.place, misfit.value)
+                if misfit.place not in stored and self._needs_stored_numbers(misfit):
+                    stored[misfit.place] = self._stored_numbers(misfit.place)
+        growth = self._reader.growth(raw, rows, partial(self._allows, stored.keys()), stored)
+        if growth is None:
+            return
+
         layout = self._reader.layout
-        fields = layout.values
-        place = misfit.place
-        kind = type_at(fields.type, place)
-        if part != "value" or fields.has_schemas or fields.is_whole or kind in (UNKNOWN, JSON):
-            return None
-        # A declared part also declares that there is an object or a list around it.
-        if is_declared(fields, place[:-1], place[-1]):
-            return None
-        if not holds(pa.string(), misfit.value):  # Then no type holds it.
-            return None
-        if self._is_number_after_words(misfit, rows, row):
-            cause = numbers_after_words(layout, self._reader.option, place, [misfit.value])
-            return Conflict(row, cause)
-        for_all = JSON if misfit.needed == JSON else pa.string()
-        # No declaration keeps only the shape of an object or a list. Its parts must still widen.
-        as_before = None if types.is_nested(kind) else declaration_of(place, kind)
-        cause = wrong_guess(
-            layout, self._reader.option, place, for_all=for_all, as_before=as_before
+        for change in growth.refused:
+            odd = [each for at, each in values.items() if at[: len(change.place)] == change.place]
+            if odd and layout.values.field.source(change.place) == Source.GUESSED:
+                # No declaration keeps only the shape of an object. Its parts must still widen.
+                is_nested = types.is_nested(change.old)
+                kept = None if is_nested else declaration_of(change.place, change.old)
+                raise wrong_guess(layout, self._reader.option, change, odd[0], as_before=kept)
+
+        causes: dict[str, str] = {}
+        for place, value in values.items():
+            if type_at(layout.values.type, place) != UNKNOWN:
+                causes.setdefault(self._column_of(place), cause_of(value))
+        is_best = growth.best == growth.usual or (
+            self._is_young() and self._obstacle(growth.best) is None
         )
-        return Conflict(row, cause)
+        self._adopt(growth.best if is_best else growth.usual, causes)
+        for outer, old, new in growth.declared_renamings + growth.renamings * (not is_best):
+            warning = (
+                f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
+                f"{new}; the old column stays, but gets no new values"
+            )
+            self._warn_once(warning)
+            # Later starts see the same schemas, and must not renew the problem for ever.
+            if type_at(layout.values.type, (*outer, new)) == UNKNOWN:
+                self._on_renaming((*outer, old), (*outer, new), warning)
+
+    def _allows(self, scanned: Collection[Place], change: Change) -> bool:
+        """Without its bytes, a row has lost its words for no value, and its numbers' quotes."""
+        partition_by = self._reader.layout.partition_by
+        if any(each.column == self._column_of(change.place) for each in partition_by):
+            return False
+        is_wider_number = change.place in scanned and is_number(change.new)
+        return is_wider_number or self._has_summary(change.place)
+
+    def _has_summary(self, place: Place) -> bool:
+        layout = self._reader.layout
+        return layout.keeps_bytes and layout.values.field.source(place) == Source.GUESSED
+
+    def _needs_stored_numbers(self, misfit: Misfit) -> bool:
+        """True for a number that needs a wider type, in a column that has no summary."""
+        kind = type_at(self._reader.layout.values.type, misfit.place)
+        return is_number(kind) and is_number(misfit.needed) and not self._has_summary(misfit.place)
+
+    def _stored_numbers(self, place: Place) -> Summary:
+        self._commit()  # The values in memory count, too.
+        kind = column_type(type_at(self._reader.layout.values.type, place))
+        return summary_of_numbers(kind, self._stored_values(place))
+
+    def _follow_schemas(self, misfits: Sequence[RowMisfit]) -> None:
+        """Take one type of a later schema. A large table stops instead, which loses no record."""
+        layout = self._reader.layout
+        tried = set()
+        for _, part, misfit in misfits:
+            if misfit.is_evolved and (part, misfit.place, misfit.needed) not in tried:
+                tried.add((part, misfit.place, misfit.needed))
+                wider = layout.with_fields(part, evolved(layout.fields_of(part), misfit))
+                if wider != layout and self._is_young() and self._obstacle(wider) is None:
+                    self._adopt(wider)
+                    return
 
     def _layout_with_fields(self, raw: pa.RecordBatch) -> Layout | None:
         """Return a layout with fields for a young table of text or bytes, or None for no change.
@@ -193,7 +239,7 @@ class ColumnChoice:
             return None
         if not self._is_young():  # This commits, so the table then has all earlier rows.
             return None
-        earlier = map(records_in, self._store.tables([VALUE, HEADERS]))
+        earlier = map(records_with_values, self._store.tables([VALUE, HEADERS]))
         return self._reader.layout_with_fields(chain(earlier, [raw]))
 
     def _warn_of_hidden_fields(self, raw: pa.RecordBatch) -> None:
@@ -215,88 +261,6 @@ class ColumnChoice:
             "to get their fields, fill a new table"
         )
 
-    def _grow(self, growth: Growth) -> None:
-        """Adopt the best layout if it needs no rewrite or the table allows one.
-
-        Otherwise, add columns, and give a type to the lists that were always empty.
-        """
-        fields_before = self._reader.layout.values.type
-        needs_rewrite = growth.best != growth.additive
-        if not needs_rewrite or (self._is_young() and self._obstacle(growth.best) is None):
-            self._adopt(growth.best)
-            not_renamed = growth.declared_renamings
-        else:
-            may_type = growth.typed != growth.additive and self._may_rewrite(growth.typed)
-            self._adopt(growth.typed if may_type else growth.additive)
-            not_renamed = growth.declared_renamings + growth.renamings
-        for outer, old, new in not_renamed:
-            warning = (
-                f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
-                f"{new}; the old column stays, but gets no new values"
-            )
-            self._warn_once(warning)
-            # Later starts see the same schemas, and must not renew the problem for ever.
-            if type_at(fields_before, (*outer, new)) == UNKNOWN:
-                self._on_renaming((*outer, old), (*outer, new), warning)
-
-    def _widen(self, misfits: list[RowMisfit], rows: pa.RecordBatch) -> bool:
-        """Widen each column at most once, for its first misfit that a wider type would hold.
-
-        Return False if no column has changed. Otherwise the caller must decode the records again.
-        """
-        layout = before = self._reader.layout
-        # Each attempt reads the column from the table, so similar misfits share one attempt.
-        tried = set()
-        for row, part, misfit in misfits:
-            fields = layout.fields_of(part)
-            type_before = type_at(before.fields_of(part).type, misfit.place)
-            is_unchanged = type_at(fields.type, misfit.place) == type_before
-            attempt = (part, misfit.place, misfit.needed, type(misfit.value))
-            if attempt in tried or not is_unchanged:
-                continue
-            tried.add(attempt)
-            if part == "value" and self._is_number_after_words(misfit, rows, row):
-                continue
-            for wider_fields in widenings(fields, misfit):
-                wider = layout.with_fields(part, wider_fields)
-                if wider != layout and self._may_widen(wider, misfit):
-                    layout = wider
-                    break
-        self._adopt(layout)
-        return layout != before
-
-    def _is_number_after_words(self, misfit: Misfit, rows: pa.RecordBatch, row: int) -> bool:
-        """True for a number in a column whose only text, also in `rows`, is words such as `n/a`."""
-        fields = self._reader.layout.values
-        place = misfit.place
-        is_number = type(misfit.value) in (int, Raw) and not fields.has_schemas
-        if not is_number or type_at(fields.type, place) != pa.string():
-            return False
-        new = rows[self._column_of(place)]
-        if not are_null_words([values_at(new, place[1:])]):
-            return False
-        self._commit()
-        earlier = values_at(new[:row], place[1:]).drop_null()
-        has_word = any(map(len, chain([earlier], self._stored_values(place))))
-        return has_word and are_null_words(self._stored_values(place))
-
-    def _may_widen(self, wider: Layout, misfit: Misfit) -> bool:
-        """In a large table, the sink stops at a schema's new type instead. That loses no record."""
-        if misfit.is_evolved:
-            return self._is_young() and self._obstacle(wider) is None
-        return self._may_rewrite(wider)
-
-    def _may_rewrite(self, wider: Layout) -> bool:
-        """True if all rows so far can take these wider guessed types."""
-        changes = tuple(changes_between(self._reader.layout, wider))
-        if changes in self._refused:
-            return False
-        self._commit()
-        if self._obstacle(wider) is None:
-            return True
-        self._refused.add(changes)
-        return False
-
     def _is_young(self) -> bool:
         """True if the sink may rewrite the table without the user's request.
 
@@ -314,11 +278,10 @@ class ColumnChoice:
         """
         if (column := changed_partition_column(self._reader.layout, layout)) is not None:
             return f"the table is partitioned by {column}, so this column can't change"
-        changes = changes_between(self._reader.layout, layout)
-        in_table = [change.named(self._store.column_name) for change in changes]
-        for rows in self._store.tables([change.old_name for change in changes]):
+        rewrite = self._reader.rewrite_to(layout)
+        for rows in self._store.tables(rewrite.columns):
             try:
-                retyped_rows(in_table, rows)
+                rewrite(rows)
             except ValueError as error:
                 return str(error)
         return None
@@ -332,27 +295,16 @@ class ColumnChoice:
         fields: list[str] = self._reader.layout.values.type.names
         return distinct(fields, reserved=OF_RECORD)[fields.index(place[0])]
 
-    def _adopt(self, layout: Layout) -> None:
-        """Commit a layout unless the table already has it.
-
-        Warn about each column that begins to store other values as text.
-        """
+    def _adopt(self, layout: Layout, causes: Mapping[str, str] = {}) -> None:
+        """Commit a layout unless the table already has it. `causes` explain the new types."""
         before = self._reader.layout
         if layout == before and self._store.state is not None:
             return
-        self._change(layout)
-        option = self._reader.option
-        for place, kind in simple_types(layout.values.type):
-            old = type_at(before.values.type, place)
-            usual = self._reader.usual_types.get(place)
-            if kind == JSON != old and usual is not None and place not in layout.values.declared:
-                fix = option(declaration_of(place, usual))
-                self._warn(several_types(self._store.place, text_of_place(place), "JSON", fix))
-            if kind == MIXED != old:
-                fix = advice_for(layout, option, declaration_of(place, JSON))
-                for_numbers = advice_for(layout, option, declaration_of(place, pa.float64()))
-                self._warn(
-                    f"{self._store.place}: {text_of_place(place)} has strings, so its other "
-                    f"values are stored as text; choose a type, as with {fix}; "
-                    f"for numbers among words such as 'n/a': {for_numbers}"
-                )
+        self._change(layout, causes)
+        old = before.values.field
+        new = layout.values.field
+        for place, kind in simple_types(new.type):
+            is_told = type_at(old.type, place) not in (UNKNOWN, kind)
+            is_mixed = is_newly_mixed(old.summary.at(place), new.summary.at(place), kind)
+            if is_mixed and not is_told and new.source(place) == Source.GUESSED:
+                self._warn(several_types(self._store.place, place))

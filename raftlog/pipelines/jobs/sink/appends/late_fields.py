@@ -18,14 +18,15 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from raftlog.pipelines.tables.columns import HEADERS, OF_RECORD, distinct
-from raftlog.pipelines.tables.decoding import Decoder
+from raftlog.pipelines.tables.columns import OF_RECORD, RAW_VALUE, distinct
+from raftlog.pipelines.tables.decoding import KEPT, Decoder
 from raftlog.pipelines.tables.formats.types import UNKNOWN, VALUE
 from raftlog.pipelines.tables.origin import has_header
-from raftlog.pipelines.tables.unpacking import RAW
 
-from ..stores.layout import Fields, column_of, refusals_of
+from ..stored_values import with_column
+from ..stores.layout import Fields, Layout, column_of, refusals_of
 from ..stores.store import Store
+from .rewriting import records_in
 
 # The column for values that do not fit the fields. It is not named `value`, because a field may
 # have that name.
@@ -55,34 +56,26 @@ def seem_to_have_schemas(raw: pa.RecordBatch) -> bool:
     return bool(2 * (np.asarray(has_prefix) | has_header(raw, "value")).sum() > len(raw))
 
 
-def records_in(rows: pa.Table) -> pa.RecordBatch:
-    """Turn rows with the column `value` back into records.
-
-    Only the parts that are needed to decode a value are filled.
-    """
-    # A header may name the schema.
-    known = {"value": rows[VALUE], "headers": rows[HEADERS]}
-    columns = []
-    for field in RAW:
-        if field.name in known:
-            columns.append(known[field.name].combine_chunks().cast(field.type))
-        else:
-            columns.append(pa.nulls(len(rows), field.type))
-    return pa.record_batch(columns, schema=RAW)
+def records_with_values(rows: pa.Table) -> pa.RecordBatch:
+    """Turn rows with the column `value` back into records."""
+    return records_in(rows[VALUE].combine_chunks(), rows)
 
 
 def whole_value_as_field(fields: Fields) -> Fields:
     """Return the one field `_whole_value`, with the type of `value`. The new fields follow it."""
-    return Fields(pa.struct({WHOLE_VALUE_COLUMN: fields.type.field(0).type}))
+    return Fields(
+        pa.struct({WHOLE_VALUE_COLUMN: fields.type.field(0).type}), summary=fields.summary
+    )
 
 
-def with_fields(fields: Fields, decoder: Decoder, store: Store, rows: pa.Table) -> pa.Table:
+def with_fields(layout: Layout, decoder: Decoder, store: Store, rows: pa.Table) -> pa.Table:
     """Return the rows with the fields of their values.
 
     A value that does not fit them stays as it is, in WHOLE_VALUE_COLUMN.
     """
-    decoded, reasons = decoder.decode(records_in(rows))
-    names = distinct(fields.type.names, reserved=OF_RECORD)
+    records = records_with_values(rows)
+    decoded, reasons = decoder.decode(records)
+    names = distinct(layout.values.type.names, reserved=OF_RECORD)
     columns = {
         name: column for name, column in zip(names, decoded, strict=True) if column.type != UNKNOWN
     }
@@ -90,7 +83,7 @@ def with_fields(fields: Fields, decoder: Decoder, store: Store, rows: pa.Table) 
     # fields, or if the table can't store one of them.
     own_field = columns.pop(WHOLE_VALUE_COLUMN)
     is_unfit = own_field.is_valid().to_numpy(zero_copy_only=False, writable=True)
-    is_unfit[list(reasons)] = True
+    is_unfit[[row for row, reason in reasons.items() if reason is not KEPT]] = True
     for column in columns.values():
         is_unfit[list(refusals_of(column))] = True
     indexes = np.arange(len(rows))  # A masked index takes a null.
@@ -99,4 +92,7 @@ def with_fields(fields: Fields, decoder: Decoder, store: Store, rows: pa.Table) 
     for name, column in columns.items():
         fitting = column.take(pa.array(indexes, mask=is_unfit))
         rows = rows.append_column(store.column_name(name), column_of(fitting))
+    if layout.keeps_bytes:
+        is_exact = is_unfit | ~np.isin(indexes, list(reasons))
+        rows = with_column(rows, RAW_VALUE, records["value"].take(pa.array(indexes, mask=is_exact)))
     return rows

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import types
 
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.schemas.codec import Part, SchemaId
@@ -22,7 +24,10 @@ from raftlog.pipelines.tables.decoding import Decoder, null_word_warner
 from raftlog.pipelines.tables.formats.evolution import Renaming
 from raftlog.pipelines.tables.formats.misfits import Misfit
 from raftlog.pipelines.tables.formats.places import covers, type_at
-from raftlog.pipelines.tables.formats.types import UNKNOWN, Type
+from raftlog.pipelines.tables.formats.rule import Change, Source
+from raftlog.pipelines.tables.formats.shapes import NO_SKIPS, Skips
+from raftlog.pipelines.tables.formats.summary import NOTHING, Summary
+from raftlog.pipelines.tables.formats.types import UNKNOWN
 from raftlog.pipelines.tables.lake_partitions import unfit_for_partitions
 from raftlog.pipelines.tables.misspellings import misspellings
 from raftlog.pipelines.tables.origin import Origin, binary_format
@@ -31,20 +36,21 @@ from raftlog.pipelines.tables.scan import Offsets, Scanner, Topic, count_of
 from raftlog.pipelines.tables.table import Cut, TopicTable
 from raftlog.pipelines.tables.unpacking import unpack
 
+from ..advice import advice_for
 from ..bad_records.rows import with_errors
 from ..stores.layout import REFUSALS, TEXT_KEYS, Fields, Layout, column_of, refusals_of
 from ..stores.store import Store
-from .advice import advice_for
 from .late_fields import whole_value_as_field, with_fields
-from .widening import is_declared, renamed, with_same_columns
+from .new_schemas import is_declared, renamed
+from .rewriting import Rewrite
 
 
 class Growth(NamedTuple):
-    """Three layouts that have the new fields of some records."""
+    """Two layouts that have the new fields of some records, and the wider types of plain JSON."""
 
-    best: Layout  # This one may need a rewrite of the table.
-    typed: Layout  # This one needs a rewrite only for the first items of lists.
-    additive: Layout  # This one only adds columns.
+    best: Layout  # This one also has the types of first keys, and the new names of schemas.
+    usual: Layout
+    refused: list[Change]
     renamings: list[Renaming]  # Only `best` has them.
     declared_renamings: list[Renaming]  # None has them, because declared columns never change.
 
@@ -76,8 +82,6 @@ class LayoutReader:
         self._topic = topic
         self._store = store
         self._on_null_word = null_word_warner(topic.name, warn)
-        # The usual types of the fields that were found to need JSON.
-        self.usual_types: dict[Place, Type] = {}
         self._registry_url = registry_url
         self._registry: SchemaRegistry | None = None
         self._versions: dict[Part, tuple[SchemaId, ...]] = dict.fromkeys(PARTS, ())
@@ -90,19 +94,30 @@ class LayoutReader:
 
     def use(self, layout: Layout) -> None:
         """Decode all further records with this layout."""
+        before = self.layout
         self.layout = layout
-        self._decoders = {part: self._decoder(part) for part in PARTS}
+        if before == Layout() or not layout.has_columns_of(before):
+            self._make_decoders()
+
+    def _make_decoders(self) -> None:
+        layout = self.layout
+        self._decoders = {part: self._decoder(part, layout.fields_of(part)) for part in PARTS}
         self.table = TopicTable(
             self._client.session(),
             self._topic,
             keys=self._decoders["key"],
             values=self._decoders["value"],
         )
-        self.empty = pa.table(_for_table(self.table.decoded(unpack([]))))
+        self.empty = pa.table(self._for_table(self.table.decoded(unpack([]))))
         self._schema_count = 0
 
-    def _decoder(self, part: Part) -> Decoder:
-        fields = self.layout.fields_of(part)
+    def rewrite_to(self, layout: Layout) -> Rewrite:
+        """Return the conversion of the rows from the current layout to another."""
+        return Rewrite(
+            self.layout, layout, self._store.column_name, partial(self._decoder, "value")
+        )
+
+    def _decoder(self, part: Part, fields: Fields, skips: Skips = NO_SKIPS) -> Decoder:
         if part == "key" and fields == Fields():
             fields = TEXT_KEYS
         registry = self.find_registry() if fields.has_schemas else None
@@ -128,6 +143,7 @@ class LayoutReader:
             is_whole=fields.is_whole,
             declared=frozenset(fields.declared),
             option=option,
+            skips=skips,
             on_null_word=self._on_null_word if part == "value" else None,
         )
 
@@ -139,18 +155,16 @@ class LayoutReader:
         surveys = self._surveys(Layout(), sample_of(scanner, offsets, SAMPLE_DEFAULT), declared)
         if surveys is None:
             return None
-        _, of_values = surveys
-        of_values.end_sample()
+        of_keys, of_values = surveys
         if of_values.record_count < count_of(offsets):
             of_values.cover(
                 scanner, Cut(offsets), lambda each: self._client.retained(self._topic, each)
             )
-            of_values.warn_of_shapes(warn)
-        keys, values = (
-            Fields().grown(survey, joins_names=self._store.JOINS_NAMES) for survey in surveys
-        )
+        # The bytes of a captured table could not be erased, so its types widen like an old table's.
+        is_captured = self._client.definitions.of(self._topic.name) is not None
+        keys, _ = self._grown(Fields(), of_keys)
+        values, _ = self._grown(Fields(summary=None if is_captured else NOTHING), of_values)
         self.check_names(declared, values, warn)
-        self.usual_types |= of_values.usual_types(values.type)
         return Layout(keys, values, may_widen=True).declaring(declared)
 
     def layout_with_fields(self, sample: Iterable[pa.RecordBatch]) -> Layout | None:
@@ -163,10 +177,7 @@ class LayoutReader:
         _, survey = surveys
         if not survey.has_mostly_fields and not survey.has_schemas:
             return None
-        values = whole_value_as_field(self.layout.values).grown(
-            survey, joins_names=self._store.JOINS_NAMES
-        )
-        self.usual_types |= survey.usual_types(values.type)
+        values, _ = self._grown(whole_value_as_field(self.layout.values), survey)
         return self.layout._replace(values=values)
 
     def rows_with_fields(self, rows: pa.Table) -> pa.Table:
@@ -174,21 +185,48 @@ class LayoutReader:
 
         Call `use` with the result of `layout_with_fields` first.
         """
-        return with_fields(self.layout.values, self._decoders["value"], self._store, rows)
+        return with_fields(self.layout, self._decoders["value"], self._store, rows)
 
-    def growth(self, raw: pa.RecordBatch, rows: pa.RecordBatch) -> Growth | None:
-        """Return the layouts with the new fields of these records, which were decoded as `rows`.
+    def _summary_with(self, rows: pa.RecordBatch) -> Summary | None:
+        """Return the summary of the layout, with those of the decoded `rows` that fit exactly."""
+        values = self.layout.values
+        if values.summary is None or not self.layout.keeps_bytes:
+            return values.summary
+        source = values.field.source
+        guessed = {
+            field.name: column
+            for field, column in zip(values.type, rows.columns, strict=False)
+            if source((field.name,)) == Source.GUESSED or types.is_nested(field.type)
+            if field.name in values.summary.fields
+        }
+        if not guessed:
+            return values.summary
+        cells = pa.StructArray.from_arrays(list(guessed.values()), list(guessed))
+        if rows[RAW_VALUE].null_count < len(rows):
+            cells = cells.filter(rows[RAW_VALUE].is_null())
+        return values.summary.with_cells(cells)
 
-        Only an error, a new schema or the first key can need a column; otherwise return None.
-        If there is a result, the decoders may have changed, so decode the records again.
+    def growth(
+        self,
+        raw: pa.RecordBatch,
+        rows: pa.RecordBatch,
+        allows: Callable[[Change], bool],
+        stored: Mapping[Place, Summary],
+    ) -> Growth | None:
+        """Return the layouts for these records, which were decoded as `rows`.
+
+        Return None if they add nothing to the layout. If there is a result, the decoders may have
+        changed, so decode the records again.
         """
-        may_need_column = rows[ERROR].is_valid()
+        summary = self._summary_with(rows)
+        may_need_column = pc.or_(rows[ERROR].is_valid(), rows[RAW_VALUE].is_valid())
         if self.layout.keys == Fields():
             may_need_column = pa.array(
                 np.asarray(may_need_column) | np.asarray(raw["key"].is_valid())
             )
         schema_count = sum(decoder.schema_count for decoder in self._decoders.values())
-        if not may_need_column.true_count and schema_count == self._schema_count:
+        is_known = summary == self.layout.values.summary and schema_count == self._schema_count
+        if is_known and not may_need_column.true_count:
             return None
         self._schema_count = schema_count
         candidates = pa.concat_batches(
@@ -200,8 +238,11 @@ class LayoutReader:
         )
         assert surveys is not None
         if versions != self._versions:
-            self.use(self.layout)
-        return self._growth(candidates, *surveys)
+            self._make_decoders()
+        grown = partial(
+            Fields.grown, allows=allows, stored=stored, joins_names=self._store.JOINS_NAMES
+        )
+        return self._growth(self.layout.values._replace(summary=summary), grown, *surveys)
 
     def check_names(self, declared: Declared, values: Fields, warn: Callable[[str], None]) -> None:
         """Warn about declared names that seem misspelt.
@@ -224,32 +265,34 @@ class LayoutReader:
         rows = {row for row in firsts if row is not None}
         return raw.take(pa.array(sorted(rows - {0}), pa.int64()))
 
-    def _growth(self, raw: pa.RecordBatch, key_survey: Survey, value_survey: Survey) -> Growth:
-        def grown(fields: Fields, survey: Survey) -> Fields:
-            return fields.grown_in_order(survey, raw, joins_names=self._store.JOINS_NAMES)
+    def _grown(self, fields: Fields, survey: Survey) -> tuple[Fields, list[Change]]:
+        """Only add fields."""
+        return fields.grown(survey, lambda _: False, {}, joins_names=self._store.JOINS_NAMES)
 
-        old = self.layout
-        keys = grown(old.keys, key_survey)
-        values = grown(old.values, value_survey)
-        self.usual_types |= value_survey.usual_types(values.type)
-        additive_keys = (
-            with_same_columns(old.keys, keys) if old.keys != Fields() else keys.in_text_column()
+    def _growth(
+        self,
+        old: Fields,
+        grown: Callable[[Fields, Survey], tuple[Fields, list[Change]]],
+        key_survey: Survey,
+        survey: Survey,
+    ) -> Growth:
+        keys, _ = self._grown(self.layout.keys, key_survey)
+        values, refused = grown(old, survey)
+        is_first_key = self.layout.keys == Fields()
+        usual = self.layout._replace(
+            keys=keys.in_text_column() if is_first_key else keys, values=values
         )
-        additive = old._replace(keys=additive_keys, values=with_same_columns(old.values, values))
-        renamings = [
-            each for each in value_survey.renamings() if renamed(old.values, [each]) != old.values
-        ]
-        typed = additive._replace(values=values)
+        renamings = [each for each in survey.renamings() if renamed(old, [each]) != old]
         if renamings:
-            values = grown(renamed(old.values, value_survey.renamings()), value_survey)
+            values, _ = grown(renamed(old, survey.renamings()), survey)
         declared = [
             each
-            for each in value_survey.renamings()
-            if is_declared(old.values, each.outer, each.old, each.new)
-            and type_at(old.values.type, (*each.outer, each.old)) != UNKNOWN
+            for each in survey.renamings()
+            if is_declared(old, each.outer, each.old, each.new)
+            and type_at(old.type, (*each.outer, each.old)) != UNKNOWN
         ]
-        best = old._replace(keys=keys, values=values)
-        return Growth(best, typed, additive, renamings, declared)
+        best = self.layout._replace(keys=keys, values=values)
+        return Growth(best, usual, refused, renamings, declared)
 
     def _surveys(
         self, layout: Layout, sample: Iterable[pa.RecordBatch], declared: Declared
@@ -297,7 +340,7 @@ class LayoutReader:
         reasons = unfit_for_partitions(rows, self.layout.partition_by, null_texts=null_texts)
         rows = with_errors(rows, reasons)
         try:
-            return rows, _for_table(rows)
+            return rows, self._for_table(rows)
         except REFUSALS:
             for name in rows.schema.names:
                 reasons = {
@@ -305,18 +348,16 @@ class LayoutReader:
                     for row, problem in refusals_of(rows[name]).items()
                 }
                 rows = with_errors(rows, reasons)
-            return rows, _for_table(rows)
+            return rows, self._for_table(rows)
 
-
-def _for_table(rows: pa.RecordBatch) -> pa.RecordBatch:
-    """Return the rows without an error, in the types of the table. Raises one of REFUSALS."""
-    if rows[ERROR].null_count < len(rows):
-        rows = rows.filter(rows[ERROR].is_null())
-    names = [
-        field.name
-        for field in rows.schema
-        if field.type != UNKNOWN and field.name not in (ERROR, RAW_KEY, RAW_VALUE)
-    ]
-    return pa.record_batch(
-        [rows[name] if name == PARTITION else column_of(rows[name]) for name in names], names
-    )
+    def _for_table(self, rows: pa.RecordBatch) -> pa.RecordBatch:
+        """Return the rows without an error, in the types of the table. Raises one of REFUSALS."""
+        if rows[ERROR].null_count < len(rows):
+            rows = rows.filter(rows[ERROR].is_null())
+        hidden = (ERROR, RAW_KEY) if self.layout.keeps_bytes else (ERROR, RAW_KEY, RAW_VALUE)
+        names = [
+            each.name for each in rows.schema if each.type != UNKNOWN and each.name not in hidden
+        ]
+        return pa.record_batch(
+            [rows[name] if name == PARTITION else column_of(rows[name]) for name in names], names
+        )

@@ -11,6 +11,7 @@ conflicts.py    retries the changes that conflict with other rows or tables
 constraints.py  refuses constraints that the sink could not honour
 stage.py        builds a table again
 columns.py      alters the columns of a table
+decoding_again.py  decodes the rows again for a column of plain JSON that changes its type
 locks.py        locks it for that, without holding up its readers behind a long one; names blockers
 views.py        creates its views again when a type changes
 """

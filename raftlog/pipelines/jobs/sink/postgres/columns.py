@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 import psycopg
+import pyarrow as pa
 from psycopg import sql
 
 from raftlog.base.text.pasting import to_paste
@@ -17,10 +18,10 @@ from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.formats.values import NULL_WORDS
 from raftlog.pipelines.jobs.capture.connections import is_temporary, reason_of
 from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
-from raftlog.pipelines.tables.changes.kinds import BIGINT, TIMESTAMPTZ, parts_of
+from raftlog.pipelines.tables.changes.kinds import BIGINT, JSONB, TIMESTAMPTZ, parts_of
 from raftlog.pipelines.tables.changes.layout import UNAVAILABLE, Column
 from raftlog.pipelines.tables.columns import PARTITION
-from raftlog.pipelines.tables.formats.null_words import has_null_words
+from raftlog.pipelines.tables.formats.types import is_number
 
 from ..upserts.migrations import Migration
 from .constraints import has_cascades
@@ -60,6 +61,11 @@ class Columns:
         actual = self._actual.get(self._renamed.get(new.name, new.name))
         is_ours = actual == sql_type(old.kind)
         return (is_ours or new.is_declared) and actual not in (None, sql_type(new.kind))
+
+    @property
+    def plain(self) -> list[Column]:
+        """The columns that change their types, and whose values come from plain JSON."""
+        return [column for column in self._retyped if column.field in self._migration.plain]
 
     def current_name(self, name: str) -> str | None:
         """Return the name that a column has before the migration, or None if it is new."""
@@ -181,11 +187,12 @@ class Columns:
         name = quote(column.name)
         wanted = sql_type(column.kind)
         text = f"{name}::text"
-        if actual == "text" and has_null_words(arrow_type(column.kind)):
-            text = without_null_words(name, keeps_nan=column.kind != BIGINT)
+        kind = arrow_type(column.kind)
+        if actual == "text" and (is_number(kind) or kind == pa.bool_()):
+            text = _without_null_words(name, keeps_nan=column.kind != BIGINT)
         value = f"{text}::{wanted}"
         base, sizes, _ = parts_of(column.kind)
-        if column.field in self._migration.quoted:
+        if column.field in self._migration.plain and column.kind == JSONB:
             value = f"to_jsonb({name})"
         elif actual == BIGINT and base == TIMESTAMPTZ and sizes:
             seconds = f"({name} * 1e-{sizes[0]}) || ' seconds'"
@@ -231,7 +238,7 @@ class Columns:
         )
 
 
-def without_null_words(text: str, *, keeps_nan: bool) -> str:
+def _without_null_words(text: str, *, keeps_nan: bool) -> str:
     """Return SQL for a text that is null in place of a word such as `n/a`."""
     words = ", ".join(sql.quote(word) for word in sorted(NULL_WORDS))
     is_word = f"lower(btrim({text}, E' \\t\\r\\n')) IN ({words})"

@@ -63,7 +63,8 @@ class Conflicts:
                 if builder.definition is not None and has_newer_records(raw, builder.definition):
                     return
                 changes = self._table.parser.parse(raw)
-                builder.adopt(builder.grown(changes))
+                if builder.adapt(changes) is not None:  # The sink will stop among these records.
+                    return
                 ahead = dict(self._output.state().records_ahead)
                 for partition, last in last_records_of(raw).items():
                     # An earlier attempt may have written more.

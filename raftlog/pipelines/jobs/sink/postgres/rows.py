@@ -15,10 +15,10 @@ from raftlog.pipelines.tables.changes.change import Change
 from raftlog.pipelines.tables.changes.kinds import TIMESTAMPTZ
 from raftlog.pipelines.tables.changes.layout import EVENT_US, OP, UNAVAILABLE, ChangeLayout
 from raftlog.pipelines.tables.changes.whole_rows import WholeRows
-from raftlog.pipelines.tables.columns import KEY, OFFSET, PARTITION, TIMESTAMP
+from raftlog.pipelines.tables.columns import KEY, OFFSET, PARTITION, RAW_VALUE, TIMESTAMP
 from raftlog.pipelines.tables.table import NO_TIME
 
-from .text import Unfit, quoted_item, sql_type, texts_of
+from .text import Unfit, hex_of, quoted_item, sql_type, texts_of
 
 OWN_COLUMNS: Final = {
     PARTITION: "integer",
@@ -32,7 +32,8 @@ OWN_COLUMNS: Final = {
 def wanted_columns(layout: ChangeLayout) -> dict[str, str]:
     """Return the SQL types of the columns that the sink writes, in the order of its rows."""
     columns = {column.name: sql_type(column.kind) for column in layout.columns}
-    return columns | OWN_COLUMNS | ({EVENT_US: "bigint"} if layout.is_upsert else {OP: "text"})
+    columns |= OWN_COLUMNS | ({EVENT_US: "bigint"} if layout.is_upsert else {OP: "text"})
+    return columns | ({RAW_VALUE: "bytea"} if layout.keeps_bytes else {})
 
 
 def rows_of_changes(
@@ -58,6 +59,8 @@ def rows_of_changes(
         if layout.is_upsert
         else pa.array([each.op for each in changes], pa.string()),
     ]
+    if layout.keeps_bytes:
+        columns.append(pa.array([hex_of(each.raw_value) for each in changes], pa.string()))
     return pa.table(columns, list(wanted_columns(layout)))
 
 
@@ -77,6 +80,8 @@ def rows_of_chunk(
         if layout.is_upsert
         else pa.array(whole.ops, pa.string()),
     ]
+    if layout.keeps_bytes:
+        columns.append(pa.nulls(len(raw), pa.string()))
     return pa.table(columns, list(wanted_columns(layout)))
 
 

@@ -22,21 +22,22 @@ from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.job_state.problems import Cause, Problem
 from raftlog.pipelines.jobs.capture.connections import reason_of
 from raftlog.pipelines.tables.changes.change import NO_HORIZON, Change, Refusal, RowId
-from raftlog.pipelines.tables.changes.kinds import NUMBER, NUMERIC, TEXT
+from raftlog.pipelines.tables.changes.kinds import BIGINT, NUMBER, NUMERIC, TEXT
 from raftlog.pipelines.tables.changes.layout import UNAVAILABLE, Column
-from raftlog.pipelines.tables.columns import KEY, PARTITION
+from raftlog.pipelines.tables.columns import KEY, PARTITION, RAW_VALUE
 
 from ..stores.store import Overtaken, RowsRefused
 from ..upserts.builder import size_as_changes
 from ..upserts.migrations import Migration
 from ..upserts.table import ChangeTable
-from .columns import Columns, ensure_index, ensure_unavailable_index, without_null_words
+from .columns import Columns, ensure_index, ensure_unavailable_index
 from .constraints import (
     advice_for_emptying,
     refuse_foreign_keys,
     refuse_source_table,
     refuse_unfilled_columns,
 )
+from .decoding_again import decode_again, restore_bytes
 from .locks import TableLock
 from .rows import rows_of_chunk, wanted_columns
 from .stage import PostgresStage
@@ -48,6 +49,7 @@ from .writer import REFERENCES, StillReferenced, Writer
 BACKLOG_RECORDS_MIN: Final = 500
 # A trigger may filter rows on purpose. If it discards so many in a row, that is reported.
 DISCARDED_ROWS_MIN: Final = 20
+NUMBER_KINDS: Final = {BIGINT, NUMBER, NUMERIC}
 
 
 class _Converted(NamedTuple):
@@ -147,22 +149,18 @@ class PostgresTable(ChangeTable):
         with self.store.transaction():
             return self.store.column_types().keys() & names
 
+    def may_keep_bytes(self) -> bool:
+        with self.store.transaction():
+            found = self.store.column_types()
+        return not found or RAW_VALUE in found
+
     def has_values(self, name: str) -> bool:
-        return self._has_any(quote(name))
-
-    def has_text(self, name: str) -> bool:
-        return self._has_any(without_null_words(f"{quote(name)}::text", keeps_nan=False))
-
-    def _has_any(self, expression: str) -> bool:
-        query = f"SELECT 1 FROM {self.store.sql_name} WHERE num_nonnulls({expression}) = 1"
+        query = f"SELECT 1 FROM {self.store.sql_name} WHERE num_nonnulls({quote(name)}) = 1"
         with self.store.transaction():
             return bool(self.store.database.run(f"{query} LIMIT 1"))
 
     def type_name_of(self, column: Column) -> str:
         return NUMERIC if column.kind == NUMBER else super().type_name_of(column)
-
-    def is_text(self, name: str) -> bool:
-        return self._types.get(name, TEXT) == TEXT
 
     def keeps_spelling(self, column: Column) -> bool:
         # The user may have made the column with another type.
@@ -179,7 +177,17 @@ class PostgresTable(ChangeTable):
         is_new = not store.column_types()
         if store.state is None and not is_new:
             refuse_source_table(store, self._cursor.client.definitions.of(self._cursor.topic.name))
-        with Columns(store, migration, self._output.warn).migrated(wanted, keeps_values=True):
+        columns = Columns(store, migration, self._output.warn)
+        # A wider number changes no value. PostgreSQL converts it much faster by itself.
+        numbers = [new for old, new in migration.retyped if {old.kind, new.kind} <= NUMBER_KINDS]
+        again = [each for each in columns.plain if layout.keeps_bytes and each not in numbers]
+        if again:
+            (columns.needed_lock(wanted) or TableLock(store.database, store.sql_name)).take()
+            store.ensure_columns({RAW_VALUE: wanted[RAW_VALUE]})
+            restore_bytes(store, migration, again)
+        with columns.migrated(wanted, keeps_values=True):
+            if again:
+                decode_again(store, again, self.decoded_again)
             if store.state is None and layout.is_upsert:
                 self._add_key(is_primary=is_new)
             ensure_index(store, migration.new_key)

@@ -74,7 +74,7 @@ def texts_of(values: list[Any], kind: str, actual: str) -> pa.Array:
         texts = _strings(values)
         _check_exact(texts, actual)
         if base == "bytea":
-            return _strings([each if each is None else _hex_of(each) for each in values])
+            return _strings([each if each is None else hex_of(_bytes_of(each)) for each in values])
         if base in MOMENTS and pc.match_substring_regex(texts, "^([+-]|0000)").true_count:
             return _strings([each and _with_era(each) for each in texts.to_pylist()])
         if base in DECIMALS and pc.ends_with(texts, "_INFINITY").true_count:
@@ -97,8 +97,12 @@ def _strings(values: list[Any]) -> pa.Array:
     return pa.array([each if each is None else text_of(each) for each in values], pa.string())
 
 
-def _hex_of(text: str) -> str:
-    return f"\\x{base64.b64decode(text, validate=True).hex()}"
+def _bytes_of(text: str) -> bytes:
+    return base64.b64decode(text, validate=True)
+
+
+def hex_of(data: bytes | None) -> str | None:
+    return None if data is None else f"\\x{data.hex()}"
 
 
 def _with_era(text: str) -> str:

@@ -2,9 +2,10 @@
 
 The layout is stored in the table, so that every sink decodes records in the same way.
 
-A sink writes version 4 of the stored form, and reads all versions. Version 1 lacks declared types,
-partitions, `may_widen` and `rewrite_count`. Version 3 adds `changes`, and version 4 adds `origin`
-and `held_as`.
+A sink reads all versions of the stored form. Version 1 lacks declared types, partitions,
+`may_widen` and `rewrite_count`. Version 3 adds `changes`, and version 4 adds `origin` and
+`held_as`. Version 5 adds the summaries of plain JSON, the types of schemas, and `keeps_bytes`. Only
+a new table can have summaries. All others stay at version 4, which earlier releases read.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import base64
 import json
 import re
 from collections import Counter
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -26,7 +28,9 @@ from raftlog.clients.records.schemas.declared_types import Place as Place
 from raftlog.pipelines.tables.changes.layout import ChangeLayout
 from raftlog.pipelines.tables.columns import HEADERS, KEY
 from raftlog.pipelines.tables.declared import Declared
-from raftlog.pipelines.tables.formats.places import type_at, with_type_at
+from raftlog.pipelines.tables.formats.places import type_at, with_fallback, with_type_at
+from raftlog.pipelines.tables.formats.rule import Change, Field, decide
+from raftlog.pipelines.tables.formats.summary import Summary
 from raftlog.pipelines.tables.formats.types import (
     DECIMAL_DIGITS_MAX,
     FIELDS_MAX,
@@ -46,7 +50,8 @@ from raftlog.pipelines.tables.rows import texts_of
 from raftlog.pipelines.tables.sampling import Survey
 
 # The format version of everything that a sink stores in a table.
-VERSION: Final = 4
+VERSION: Final = 5
+VERSION_WITHOUT_SUMMARIES: Final = 4
 # These errors mean that a column can't hold a value.
 REFUSALS: Final = (ValueError, OverflowError, InvalidArgument)
 
@@ -62,49 +67,90 @@ class Fields(NamedTuple):
     has_schemas: bool = False
     declared: tuple[Place, ...] = ()  # The user has chosen the types of these fields.
     schema: Schema | None = None  # The declared schema.
+    # The values of plain JSON. If the table has this, its rows also keep their bytes where needed.
+    summary: Summary | None = None
+    # The fields of Avro and Protobuf, and those of JSON Schemas and of the header of types.
+    of_schemas: Type = NO_FIELDS
+    of_json_schemas: Type = NO_FIELDS
+
+    @property
+    def field(self) -> Field:
+        """The model for the rule. Without a summary, each type stands for the least values."""
+        declared = frozenset(self.declared)
+        if self.summary is not None:
+            return Field(self.type, self.summary, declared, self.of_schemas, self.of_json_schemas)
+        of_schemas = self.type if self.has_schemas else NO_FIELDS
+        return Field(self.type, Summary.of_type(self.type), declared, of_schemas)
 
     @property
     def is_structured(self) -> bool:
         """True if earlier records have decided that these are not text or bytes."""
-        return not self.is_whole and self != Fields()
+        return not self.is_whole and self._replace(summary=None) != Fields()
 
-    def grown_in_order(self, survey: Survey, raw: pa.RecordBatch, *, joins_names: bool) -> Fields:
-        """Like `grown`, but prefer the fields of earlier records if a limit is reached.
+    def grown(
+        self,
+        survey: Survey,
+        allows: Callable[[Change], bool],
+        stored: Mapping[Place, Summary],
+        *,
+        joins_names: bool,
+    ) -> tuple[Fields, list[Change]]:
+        """Return these fields with the records of a survey, and the changes that were refused.
 
-        To find the earlier fields, this splits the records in halves, recursively.
+        `stored` summarises the columns that the layout's own summary does not cover.
+        Raises ClientError.
         """
-        grown = self.grown(survey, joins_names=joins_names)
-        half = len(raw) // 2
-        if not half or grown.is_whole:
-            return grown
-        is_at_limit = _reaches_limit(self.type, grown.type)
-        if not is_at_limit and not _hides_fields(survey.inferred(), grown.type):
-            return grown
-        grown = self
-        for part in (raw[:half], raw[half:]):
-            grown = grown.grown_in_order(survey.of_part(part), part, joins_names=joins_names)
-        return grown
-
-    def grown(self, survey: Survey, *, joins_names: bool) -> Fields:
-        """Return these fields with the new ones of a survey. Raises ClientError."""
         if self.is_whole:
-            return self
-        found = survey.fields(self.type)
+            return self, []
+        found = survey.field()
         if (whole := survey.whole()) is not None:
             # The first key decides.
-            return self if survey.is_empty else Fields(whole, is_whole=True)
+            return self if survey.is_empty else self._replace(type=whole, is_whole=True), []
+        known = self.field
+        for place, summary in stored.items():
+            known = known._replace(summary=known.summary.with_at(place, summary))
+        field = known._replace(
+            schema=with_fallback(found.schema, known.schema),
+            json_schema=with_fallback(found.json_schema, known.json_schema),
+        )
+        decision = decide(
+            field, survey.summary, allows=lambda each: each.old == UNKNOWN or allows(each)
+        )
+        kind = self.type
+        for place, old, new in decision.widened:
+            around = type_at(decision.field.type, place[:-1])
+            if old != UNKNOWN:
+                kind = with_type_at(kind, place, _grown(UNKNOWN, new))
+            elif len(place) > 1 and _grown(UNKNOWN, around) == JSON:  # No struct has such names.
+                change = Change(place[:-1], type_at(kind, place[:-1]), JSON)
+                kind = with_type_at(kind, change.place, JSON) if allows(change) else kind
+        needed = decision.field.type
+        for change in decision.refused:  # Their columns may still hold the wider types of schemas.
+            needed = with_type_at(needed, change.place, change.new)
+
+        grown = self._replace(type=kind, has_schemas=self.has_schemas or survey.has_schemas)
+        grown = grown._with_new_fields(needed, survey.declared(), joins_names=joins_names)
+        if self.summary is not None:
+            grown = grown._replace(
+                summary=decision.field.summary,
+                of_schemas=field.schema,
+                of_json_schemas=field.json_schema,
+            )
+        return grown, list(decision.refused)
+
+    def _with_new_fields(self, found: Type, of_schemas: Type, *, joins_names: bool) -> Fields:
         old = fields_of(self.type)
         new = fields_of(found)
         kind = pa.struct(
             {name: _grown(old.get(name, UNKNOWN), new.get(name, UNKNOWN)) for name in old | new}
         )
         kind = _with_only_places(
-            kind, _admitted(self.type, kind, survey.declared(), joins_names=joins_names)
+            kind, _admitted(self.type, kind, of_schemas, joins_names=joins_names)
         )
         # A declared type never changes with the records.
         for place in self.declared:
             kind = with_type_at(kind, place, type_at(self.type, place))
-        return self._replace(type=kind, has_schemas=self.has_schemas or survey.has_schemas)
+        return self._replace(type=kind)
 
     def declaring(self, declared: Declared) -> Fields:
         """Return these fields with declared types.
@@ -172,6 +218,25 @@ class Layout(NamedTuple):
     def fields_of(self, part: Part) -> Fields:
         return self.keys if part == "key" else self.values
 
+    @property
+    def keeps_bytes(self) -> bool:
+        """True if the table has the column RAW_VALUE."""
+        if self.changes is not None:
+            return self.changes.keeps_bytes
+        values = self.values
+        has_json = values.summary is not None and bool(values.summary.fields)
+        return has_json and not values.is_whole
+
+    def has_columns_of(self, other: Layout) -> bool:
+        """True if the two differ at most in their summaries."""
+
+        def bare(layout: Layout) -> object:
+            changes = layout.changes and layout.changes._replace(summaries=None)
+            values = layout.values._replace(summary=None)
+            return layout._replace(values=values, changes=changes), layout.keeps_bytes
+
+        return bare(self) == bare(other)
+
     def rewritten(self) -> Layout:
         return self._replace(rewrite_count=self.rewrite_count + 1)
 
@@ -191,13 +256,21 @@ class Layout(NamedTuple):
 
     def text(self) -> str:
         """Return the text for a property of the table. The types are in Arrow's IPC format."""
-        keys, values = (
-            part._asdict() | {"type": _text_of(part.type)} for part in (self.keys, self.values)
-        )
-        found = {"version": VERSION, **self._asdict(), "keys": keys, "values": values}
-        found["origin"] = msgspec.to_builtins(self.origin)
-        if self.changes is None:
-            del found["changes"]  # `parse` refuses a null here, also that of the last release.
+        summaries = self.changes.summaries if self.changes else None
+        has_summaries = summaries is not None or self.values.summary is not None
+        found = {
+            "version": VERSION if has_summaries else VERSION_WITHOUT_SUMMARIES,
+            **self._asdict(),
+            "keys": _stored_fields(self.keys),
+            "values": _stored_fields(self.values),
+            "origin": msgspec.to_builtins(self.origin),
+        }
+        del found["changes"]  # `parse` refuses a null here, also that of the last release.
+        if self.changes is not None:
+            found["changes"] = self.changes[: ChangeLayout._fields.index("summaries")]
+        if summaries is not None:
+            found["summaries"] = {field: each.to_json() for field, each in summaries.items()}
+            found["keeps_bytes"] = self.keeps_bytes
         return json.dumps(found)
 
     @classmethod
@@ -212,17 +285,49 @@ class Layout(NamedTuple):
             found.get("may_widen", False),
             tuple(PartitionField(*field) for field in found.get("partition_by", ())),
             found.get("rewrite_count", 0),
-            ChangeLayout.parse(found["changes"]) if "changes" in found else None,
+            _parse_changes(found) if "changes" in found else None,
             msgspec.convert(found.get("origin"), Provenance | None),
         )
+
+
+def _stored_fields(fields: Fields) -> dict[str, Any]:
+    found = {
+        "type": _text_of(fields.type),
+        "is_whole": fields.is_whole,
+        "has_schemas": fields.has_schemas,
+        "declared": fields.declared,
+        "schema": fields.schema,
+    }
+    if fields.summary is None:
+        return found
+    return found | {
+        "summary": fields.summary.to_json(),
+        "of_schemas": _text_of(fields.of_schemas),
+        "of_json_schemas": _text_of(fields.of_json_schemas),
+    }
 
 
 def _parse_fields(found: dict[str, Any]) -> Fields:
     declared = tuple(map(tuple, found.get("declared", ())))
     schema = Schema(*found["schema"]) if found.get("schema") else None
-    return Fields(
+    fields = Fields(
         _type_of(found["type"]), found["is_whole"], found["has_schemas"], declared, schema
     )
+    if "summary" not in found:
+        return fields
+    return fields._replace(
+        summary=Summary.from_json(found["summary"]),
+        of_schemas=_type_of(found["of_schemas"]),
+        of_json_schemas=_type_of(found["of_json_schemas"]),
+    )
+
+
+def _parse_changes(found: dict[str, Any]) -> ChangeLayout:
+    changes = msgspec.convert(found["changes"], ChangeLayout)
+    if "summaries" not in found:
+        return changes
+    summaries = {field: Summary.from_json(each) for field, each in found["summaries"].items()}
+    return changes._replace(summaries=summaries, keeps_bytes=bool(found["keeps_bytes"]))
 
 
 def _text_of(kind: Type) -> str:
@@ -272,40 +377,6 @@ def _without_unknown(kind: Type) -> Type:
     if types.is_map(kind):
         return pa.map_(kind.key_type, _without_unknown(kind.item_type))
     return pa.list_(_without_unknown(kind.value_type)) if types.is_list(kind) else kind
-
-
-def _reaches_limit(old: Type, new: Type) -> bool:
-    """True if `new` reaches FIELDS_MAX or NESTED_FIELDS_MAX where `old` was below it."""
-    before = _widths_of(old)
-    is_full = len(leaves_of(old)) < FIELDS_MAX <= len(leaves_of(new))
-    return is_full or any(
-        before[place] < NESTED_FIELDS_MAX <= width for place, width in _widths_of(new).items()
-    )
-
-
-def _hides_fields(inferred: Type, kind: Type) -> bool:
-    """True if a survey has inferred JSON where `kind` has a struct with room for more fields.
-
-    Such a survey does not show which fields the records have there.
-    """
-    if types.is_map(kind):
-        return False
-    if inferred == JSON and types.is_struct(kind) and kind.num_fields < NESTED_FIELDS_MAX:
-        return True
-    found = _parts_of(inferred)
-    return any(
-        _hides_fields(JSON if inferred == JSON else found.get(name, UNKNOWN), each)
-        for name, each in _parts_of(kind).items()
-    )
-
-
-def _widths_of(kind: Type) -> Counter[Place]:
-    """Return the number of fields of each nested struct, by its place.
-
-    A list counts as a struct with one field.
-    """
-    places = {leaf[: end + 1] for leaf in leaves_of(kind) for end in range(1, len(leaf))}
-    return Counter(place[:-1] for place in places)
 
 
 def _admitted(old: Type, new: Type, declared: Type, *, joins_names: bool) -> set[Place]:

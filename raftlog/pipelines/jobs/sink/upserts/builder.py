@@ -7,7 +7,7 @@ row without them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, compress
 from typing import Any, Final
 
@@ -16,28 +16,28 @@ import pyarrow as pa
 
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import Definition
-from raftlog.clients.records.formats.values import is_null_word
 from raftlog.clients.records.schemas.declared_types import text_of_place
-from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.change import PLAIN, TOMBSTONE, TRUNCATE, Change, RowId
 from raftlog.pipelines.tables.changes.keyless import KeylessRows
-from raftlog.pipelines.tables.changes.kinds import BIGINT, DOUBLE, JSONB, NUMBER, NUMERIC, TEXT
-from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column, declared_kinds, is_of_kind
-from raftlog.pipelines.tables.changes.null_word_rows import UndecidedColumns, clear_null_words
+from raftlog.pipelines.tables.changes.kinds import JSONB, TEXT
+from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column, declared_kinds
 from raftlog.pipelines.tables.changes.parsing import horizon_after, obstacle, warn_of_deleted_start
+from raftlog.pipelines.tables.changes.plain_json import Need, adapted, respell, type_of
 from raftlog.pipelines.tables.columns import ERROR, KEY, OFFSET, PARTITION
 from raftlog.pipelines.tables.decoding import null_word_warner
 from raftlog.pipelines.tables.formats.json_values import surely_fit
-from raftlog.pipelines.tables.formats.misfits import declaration_of
 from raftlog.pipelines.tables.formats.types import JSON, VALUE
 from raftlog.pipelines.tables.sampling import sample_of
 from raftlog.pipelines.tables.scan import ROWS_MAX
 from raftlog.pipelines.tables.table import undecoded
 
-from ..appends.advice import (
+from ..advice import (
+    NEW_TABLE,
+    WrongGuess,
+    add_until,
+    cause_of,
     fractions_becoming_text,
     lost_spelling,
-    numbers_after_words,
     several_types,
     wrong_guess,
 )
@@ -57,8 +57,6 @@ FIRST_SAMPLE: Final = 100  # These records only order the first columns. Later o
 # The memory of a buffered change, in addition to the bytes of its record.
 CHANGE_BYTES: Final = 400
 FIELD_BYTES: Final = 80
-# The guessed kinds that a later value can change.
-CHECKED_TYPES: Final = {BIGINT: pa.int64(), NUMBER: pa.float64(), "boolean": pa.bool_()}
 MAY_BE_OUTDATED: Final = (
     "it may be outdated: the topic no longer has it, or a later update has left out a large value"
 )
@@ -94,8 +92,6 @@ class ChangeBuilder:
         # True if compaction has removed unread records since the sink last caught up.
         self.has_met_compaction = False
         self._on_null_word = null_word_warner(self._cursor.topic.name, output.warn)
-        self._mixed_fields: set[str] = set()  # Those that have had a warning.
-        self._text_fields: set[str] = set()  # Those with other text than words such as `n/a`.
         self._keyless_rows: KeylessRows | None = None  # None until a change needs them.
         self.bad_row_ids: Callable[[], Iterable[RowId]] = tuple  # A copy sets this.
         output.layout = Layout(may_widen=True, changes=ChangeLayout(output.options.upserts))
@@ -127,12 +123,19 @@ class ChangeBuilder:
             return False
         if (problem := self.obstacle(changes[0])) is not None:
             raise self.stop_at(changes[0], problem)
-        with_fields = _with_fields(changes)
-        clear_null_words(with_fields, ChangeLayout(self._output.options.upserts))
-        layout = ChangeLayout(self._output.options.upserts).grown_for_all(
-            with_fields or changes, self.table.NAMING, self._warn_of_mixed
+        forms = {change.form for change in changes}
+        is_guessed = any(form.guessed for form in forms)
+        is_plain = all(change.op in (PLAIN, TOMBSTONE) for change in changes) and (
+            is_guessed or all(form.kinds.keys() <= self.declared.keys() for form in forms)
         )
-        if any(each.form.guessed for each in with_fields):
+        layout = ChangeLayout(
+            self._output.options.upserts,
+            summaries={},
+            keeps_bytes=is_plain and self.table.may_keep_bytes(),
+        )
+        with_fields = _with_fields(changes)
+        layout = self._first_layout(layout, with_fields or changes)
+        if with_fields and is_guessed:
             layout = self._covering_topic(layout)
             self._cursor.skip_deleted_start()
         self._warn_of_new_names(layout)
@@ -143,66 +146,41 @@ class ChangeBuilder:
         self.is_declared = True
         return True
 
+    def _first_layout(self, layout: ChangeLayout, changes: list[Change]) -> ChangeLayout:
+        found = adapted(layout, changes, self.table.NAMING, has_rows=False)
+        self._warn_of_mixed(found.mixed)
+        return found.layout
+
     def _covering_topic(self, layout: ChangeLayout) -> ChangeLayout:
         """Return a first layout whose guessed types hold all values that the topic has."""
-        undecided = UndecidedColumns()
         with self._cursor.chunks(self._cursor.topic.offsets) as chunks:
             for raw, _ in chunks:
-                fields = {each.field: CHECKED_TYPES.get(each.kind, JSON) for each in layout.columns}
-                if not undecided.among(layout) and surely_fit(raw["value"], pa.struct(fields)):
-                    continue
-                changes = _with_fields(self._parser.parse(raw))
-                clear_null_words(changes, layout)
-                layout = layout.grown_for_all(
-                    changes, self.table.NAMING, self._warn_of_mixed, has_table=False
-                )
-                undecided.add(changes, layout)
-        self._text_fields |= undecided.texts
-        return layout.replacing(undecided.as_numbers(layout))
+                fields = {
+                    each.field: JSON if each.is_declared else type_of(each)
+                    for each in layout.columns
+                }
+                if not surely_fit(raw["value"], pa.struct(fields)):
+                    layout = self._first_layout(layout, _with_fields(self._parser.parse(raw)))
+        return layout
 
     def declare(self) -> None:
         if not self.is_declared:
             self._warn_of_new_names(self._output.changes_layout)
             self._refuse_lost_spelling()
-            changes = self._output.changes_layout.declaring(self.declared, self.table.NAMING)
-            self.migrate(self._output.layout._replace(changes=changes), self._fields_to_quote())
+            self._refuse_unknown_strings()
+            self.adopt(self._output.changes_layout.declaring(self.declared, self.table.NAMING))
             self.is_declared = True
 
-    def _fields_to_quote(self) -> frozenset[str]:
-        """Return the fields of plain JSON that become JSON, and may have stored strings.
-
-        A string of a change event or of a schema is JSON text already. The table does not store
-        where its strings came from, so a sample of the topic decides.
-        """
-        fields = frozenset(
-            column.field
-            for column in self._output.changes_layout.columns
-            if column.kind in (TEXT, NUMBER, NUMERIC, DOUBLE)
-            if self.declared.get(column.field) == JSONB
-        )
-        if not fields or self._output.layout.origin is not None:
-            return frozenset()
-        self._parser.use({}, has_fields=False)  # A declared field does not count as guessed.
-        changes = self._sample()
-        self.use(self._output.layout, keeps_rows=True)
-        records = [each for each in changes if not each.error and each.op != TOMBSTONE]
-        if not records:
-            self._refuse_strings_of_unknown_origin(fields)
-        if any(each.op != PLAIN for each in records):
-            return frozenset()
-        forms = {each.form for each in records}
-        if any(form.kinds.keys() - form.guessed - form.named for form in forms):
-            # A field that the sample lacks may be from an earlier schema.
-            fields &= {field for form in forms for field in form.guessed}
-        return fields.difference(*(form.kinds.keys() - form.guessed for form in forms))
-
-    def _refuse_strings_of_unknown_origin(self, fields: Collection[str]) -> None:
-        for column in self._output.changes_layout.columns:
-            if column.field in fields and column.kind == TEXT and self._has_values(column):
+    def _refuse_unknown_strings(self) -> None:
+        """A string of a change event or of a schema is JSON text, but one of plain JSON is not."""
+        layout = self._output.changes_layout
+        for column in layout.columns if layout.summaries is None else ():
+            becomes_json = column.kind == TEXT and self.declared.get(column.field) == JSONB
+            if becomes_json and self._has_values(column):
                 raise ClientError(
-                    f"{self._output.store.place}: {column.field} can't become JSON yet, because "
-                    "the topic has no record that shows whether its stored strings are JSON text; "
-                    "repeat this when the topic has a record"
+                    f"{self._output.store.place}: {column.field} can't become JSON, because the "
+                    "table does not know whether its strings are JSON text already; "
+                    f"leave out this type, or fill {NEW_TABLE}"
                 )
 
     def _has_values(self, column: Column) -> bool:
@@ -222,13 +200,9 @@ class ChangeBuilder:
             if self._has_values(column):
                 raise lost_spelling(self._output.store.place, (column.field,))
 
-    def _warn_of_mixed(self, column: Column) -> None:
-        if column.field not in self.declared:
-            self._mixed_fields.add(column.field)
-            fix = self._option(declaration_of((column.field,), arrow_type(column.kind)))
-            self._output.warn_once(
-                several_types(self._output.store.place, column.field, "text", fix)
-            )
+    def _warn_of_mixed(self, fields: list[str]) -> None:
+        for field in fields:
+            self._output.warn_once(several_types(self._output.store.place, (field,)))
 
     def _warn_of_new_names(self, layout: ChangeLayout) -> None:
         for field in sorted(self.declared.keys() - {column.field for column in layout.columns}):
@@ -240,11 +214,12 @@ class ChangeBuilder:
     def adopt(self, layout: ChangeLayout) -> None:
         self.migrate(self._output.layout._replace(changes=layout))
 
-    def migrate(self, layout: Layout, quoted: frozenset[str] = frozenset()) -> None:
+    def migrate(self, layout: Layout, causes: Mapping[str, str] = {}) -> None:
         """Commit a layout, unless the table has it already. Raises Overtaken."""
         if self._output.store.state is not None and layout == self._output.layout:
             return
-        if self.stage is not None:
+        is_later = self._output.store.state and layout.has_columns_of(self._output.layout)
+        if self.stage is not None or is_later:  # The next commit of rows stores it.
             self.use(layout, keeps_rows=True)
             return
         self._output.commit()  # The changes in memory have the old layout.
@@ -253,81 +228,56 @@ class ChangeBuilder:
                 self._output.layout if self._output.store.state else Layout(), layout
             )
             self.use(layout, keeps_rows=self._output.store.state is not None)
-            self.table.commit_layout(migration._replace(quoted=quoted))
-        self.warn_of(migration)
+            self.table.commit_layout(migration)
+        self.warn_of(migration, causes)
 
-    def warn_of(self, migration: Migration) -> None:
-        for warning in migration.warnings():
+    def warn_of(self, migration: Migration, causes: Mapping[str, str] = {}) -> None:
+        for warning in migration.warnings(causes):
             self._output.warn(f"{self._output.store.place}: {warning}")
 
-    def _check_numbers_in_text(self, changes: list[Change]) -> dict[int, str]:
-        """Return why the sink must stop, by the index of a change. Warn of numbers among text."""
+    def adapt(self, changes: list[Change]) -> Need | None:
+        """Give the table the columns that these changes need, or return the type that it can't get.
+
+        A copy keeps the columns of its definition.
+        """
         if self.definition is not None or self._output.layout.origin is not None:
-            return {}
-        stops = {}
-        for column in self._output.changes_layout.texts_with_numbers(changes):
-            if column.field in self._mixed_fields or not self.table.is_text(column.name):
-                continue
-            place = (column.field,)
-            numbers = {
-                index: each.row.get(column.field)
-                for index, each in enumerate(changes)
-                if each.op == PLAIN and each.form.kinds.get(column.field) in (BIGINT, NUMBER)
-            }
-            others = (each for index, each in enumerate(changes) if index not in numbers)
-            if numbers and not self._has_text(column, others):
-                stops[min(numbers)] = numbers_after_words(
-                    self._output.layout,
-                    self._option,
-                    place,
-                    numbers.values(),
-                    type_name=self.table.type_name_of(column._replace(kind=NUMBER)),
-                )
-            else:
-                self._output.warn_once(
-                    f"{self._output.store.place}: the column {column.name} is text, "
-                    "so its numbers are stored as text; for numbers among words such as 'n/a', "
-                    f"continue with {self._option(declaration_of(place, pa.float64()))}"
-                )
-        return stops
+            self._drop_undefined(changes)
+            return None
+        found = adapted(
+            self._output.changes_layout,
+            changes,
+            self.table.NAMING,
+            stored=self.table.stored_numbers,
+        )
+        if found.refused:
+            return found.refused[0]
+        causes = {each.column.field: cause_of(each.value) for each in found.widened}
+        self.migrate(self._output.layout._replace(changes=found.layout), causes)
+        self._warn_of_mixed([field for field in found.mixed if field not in causes])
+        respell(changes, found.layout, self._on_null_word)
+        return None
 
-    def _has_text(self, column: Column, changes: Iterable[Change]) -> bool:
-        """True if these changes or the table have other text than words such as `n/a`."""
-        if column.field in self._text_fields:
-            return True
-        values = (each.row.get(column.field) for each in changes)
-        if all(each is None or is_null_word(each) for each in values):
-            self._output.commit()  # The values in memory count, too.
-            if self.table.has_column(column.name) and not self.table.has_text(column.name):
-                return False
-        self._text_fields.add(column.field)
-        return True
-
-    def grown(self, changes: list[Change]) -> ChangeLayout:
-        """Return the layout for these changes. A copy keeps the columns of its definition."""
-        if self.definition is None and self._output.layout.origin is None:
-            clear_null_words(changes, self._output.changes_layout, self._on_null_word)
-            layout = self._output.changes_layout.grown_for_all(
-                changes, self.table.NAMING, self._warn_of_mixed
-            )
-            return self.table.with_exact_numbers(layout, changes, self.stage)
+    def _drop_undefined(self, changes: list[Change]) -> None:
         # Older records lose the fields that the definition lacks.
-        layout = self._output.changes_layout
-        fields = {column.field for column in layout.columns}
+        fields = {column.field for column in self._output.changes_layout.columns}
         older = {form for form in {each.form for each in changes} if form.kinds.keys() - fields}
         for change in changes if older else ():
             if change.form in older:
                 change.row = {name: change.row[name] for name in fields.intersection(change.row)}
                 change.unavailable = tuple(name for name in change.unavailable if name in fields)
-        return layout
 
     # --- records ---
 
     def fitted(self, raw: pa.RecordBatch) -> list[Change]:
-        """Return the changes of records, after the table has got the columns that they need."""
+        """Return the changes of records, after the table has got the columns that they need.
+
+        Raises WrongGuess if a column can't get the type that one of them needs.
+        """
         changes = self._parser.parse(raw)
-        layout = self.grown(changes)
+        if (need := self.adapt(changes)) is not None:
+            raise self._wrong_guess(need)
         if self._output.options.upserts:
+            layout = self._output.changes_layout
             horizon = horizon_after(
                 layout.horizon, changes, self._cursor.topic, self._output.warn_once
             )
@@ -339,7 +289,7 @@ class ChangeBuilder:
             for change in changes:
                 if change.key is None and change.op in (PLAIN, TOMBSTONE):
                     change.error = change.error or "the record has no key, which --upsert needs"
-        self.adopt(layout)
+            self.adopt(layout)
         self.table.prepare(changes, self.stage, self.adopt)
         if self._output.refused:
             for change in changes:
@@ -377,8 +327,10 @@ class ChangeBuilder:
     def add(self, raw: pa.RecordBatch) -> bool:
         if self.table.take_whole(raw):
             return True
-        changes = self.fitted(raw)
-        stops = self._check_numbers_in_text(changes)
+        try:
+            changes = self.fitted(raw)
+        except WrongGuess as error:
+            return add_until(error, raw, self.add, self._cursor)
         self.match_keyless(changes)
         if self.has_met_compaction and any(change.unavailable for change in changes):
             self._output.warn_once(
@@ -399,16 +351,12 @@ class ChangeBuilder:
 
         suspects = [index for index, each in enumerate(changes) if each.error or each.key is None]
         bad = []
-        for index in sorted({*suspects, *stops}):
+        for index in suspects:
             change = changes[index]
             problem = self.obstacle(change)
-            if index in stops:
-                problem = stops[index]
-            elif change.error is not None and change.record_id not in ahead:
+            if change.error is not None and change.record_id not in ahead:
                 if self._output.options.stops_at_bad:
                     problem = f"it is a bad record: {change.error}"
-                elif advice := self._wrong_guess(change):
-                    problem = advice
                 else:
                     bad.append(index)
             if problem is not None:
@@ -419,36 +367,16 @@ class ChangeBuilder:
         self._buffer(raw, changes, bad)
         return True
 
-    def _wrong_guess(self, change: Change) -> str | None:
-        """Return the advice if a guessed type can't hold a value of a plain record.
-
-        After a change event, the table is reported as differing instead.
-        """
-        if change.op != PLAIN:
-            return None
-        columns = self._output.changes_layout.columns
-        misfits = set(change.misfits)
-        if not self._output.options.upserts and change.record_id in self._output.refused:
-            # PostgreSQL refuses an appended row as a whole, so the change has no misfits.
-            misfits = {
-                field
-                for field, _, kind, _, _ in columns
-                if kind in CHECKED_TYPES and not is_of_kind(change.row.get(field), kind)
-            }
-        wrong = misfits.intersection(change.form.guessed)
-        for column in columns:
-            holds_any = column.kind in (TEXT, JSONB)
-            if column.field in wrong and not holds_any and not column.is_declared:
-                place = (column.field,)
-                return wrong_guess(
-                    self._output.layout,
-                    self._option,
-                    place,
-                    for_all=pa.string(),
-                    as_before=f"{text_of_place(place)}={self.table.type_name_of(column)}",
-                    keeps_spelling=self.table.keeps_spelling(column),
-                )
-        return None
+    def _wrong_guess(self, need: Need) -> WrongGuess:
+        column = need.column
+        return wrong_guess(
+            self._output.layout,
+            self._option,
+            need.change,
+            need.value,
+            as_before=f"{text_of_place((column.field,))}={self.table.type_name_of(column)}",
+            keeps_spelling=self.table.keeps_spelling(column),
+        )
 
     def obstacle(self, change: Change) -> str | None:
         problem = obstacle(change, partition_count=len(self._cursor.topic.offsets))
@@ -505,7 +433,7 @@ class ChangeBuilder:
     def _repair_part(self, raw: pa.RecordBatch, newest: dict[RecordId, bool] | None) -> pa.Table:
         """Buffer the changes that fit. Return the records that are no longer bad."""
         self._cursor.events.polling()
-        changes = self.fitted(raw)
+        changes = self._fitted_or_bad(raw)
         is_left = np.zeros(len(raw), bool)
         is_applied = np.zeros(len(raw), bool)
         for index, change in enumerate(changes):
@@ -527,6 +455,18 @@ class ChangeBuilder:
         left = self.bad_rows(raw.filter(is_left), list(compress(changes, is_left)))
         self._output.repaired.note_left(left)
         return pa.table({PARTITION: settled["partition"], OFFSET: settled["offset"]})
+
+    def _fitted_or_bad(self, raw: pa.RecordBatch) -> list[Change]:
+        try:
+            return self.fitted(raw)
+        except WrongGuess as problem:
+            if len(raw) > 1:
+                return [
+                    each for row in range(len(raw)) for each in self._fitted_or_bad(raw[row:][:1])
+                ]
+            (change,) = self._parser.parse(raw)
+            change.error = str(problem)
+            return [change]
 
     def _newest_of(self, repair: Repair) -> dict[RecordId, bool]:
         """Read the topic again from the first bad records, for `are_newest`."""

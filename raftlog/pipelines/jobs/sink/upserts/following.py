@@ -34,7 +34,7 @@ from raftlog.pipelines.tables.changes.captured import (
     has_whole_snapshot,
 )
 from raftlog.pipelines.tables.changes.change import TRUNCATE
-from raftlog.pipelines.tables.changes.layout import ChangeLayout, declared_kinds
+from raftlog.pipelines.tables.changes.layout import declared_kinds
 from raftlog.pipelines.tables.changes.newer_records import has_captured_records, has_newer_records
 from raftlog.pipelines.tables.changes.parsing import warn_of_deleted_start
 from raftlog.pipelines.tables.scan import count_of
@@ -281,9 +281,10 @@ class Copy:
             )
             warn_of_deleted_start(self._cursor.topic, self._output.warn_once)
             self._output.restart(self._cursor.starts())
-            self.builder.use(
-                layout._replace(changes=ChangeLayout(True, self._output.changes_layout.columns))
+            changes = self._output.changes_layout._replace(
+                horizon_us=0, horizon_partition=-1, decodes_keys=None
             )
+            self.builder.use(layout._replace(changes=changes))
             self.table.commit_empty()
         self._output.clear_gap()
 
@@ -395,7 +396,8 @@ class Copy:
                 changes = self.table.parser.parse(raw)
                 if any(each.unavailable or each.error or each.op == TRUNCATE for each in changes):
                     return False
-                self.builder.adopt(self.builder.grown(changes))
+                if self.builder.adapt(changes):
+                    return False
         return not self._output.changes_layout.horizon_us
 
     def _rebuild(self, definition: Definition | None, layout: Layout, turn: Turn) -> None:

@@ -11,7 +11,6 @@ commit that is due waits for the rest of a large transaction of the source.
 from __future__ import annotations
 
 import time
-from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, cached_property, partial
 from itertools import chain
@@ -24,25 +23,24 @@ import pyarrow.compute as pc
 from raftlog.clients.connection.errors import ClientError
 from raftlog.pipelines.tables.changes.arrow_rows import (
     arrow_type,
-    as_json,
     changes_of,
     convert_rows,
     retyped,
     table_of,
 )
-from raftlog.pipelines.tables.changes.change import DELETE, PLAIN, Change, RowId, completed
+from raftlog.pipelines.tables.changes.change import DELETE, Change, RowId, completed
 from raftlog.pipelines.tables.changes.layout import EVENT_US, UNAVAILABLE, ChangeLayout, Column
 from raftlog.pipelines.tables.changes.open_decimals import (
-    NUMERIC_TEXT,
-    holds,
-    is_open_double,
     too_narrow,
     widened,
 )
-from raftlog.pipelines.tables.columns import KEY, PARTITION
-from raftlog.pipelines.tables.formats.null_words import are_null_words, without_null_words
+from raftlog.pipelines.tables.changes.plain_json import type_of
+from raftlog.pipelines.tables.columns import KEY, PARTITION, RAW_VALUE
+from raftlog.pipelines.tables.formats.respelling import respeller
+from raftlog.pipelines.tables.formats.summary import Summary
 
-from ..appends.advice import advice_for
+from ..advice import advice_for
+from ..stored_values import records_of, summary_of_numbers, with_column
 from ..stores.store import DataFile, LakeStore, Replacement, joined
 from ..turns import LONG_TURN_RECORDS_MIN, Turn
 from .lake_stage import LakeStage, ranks_of
@@ -82,21 +80,12 @@ class LakeTable(ChangeTable):
         for change, reason in convert_rows(with_rows, self._output.changes_layout, option):
             change.error = reason
 
-    def with_exact_numbers(
-        self, layout: ChangeLayout, changes: list[Change], stage: Stage | None
-    ) -> ChangeLayout:
-        """Make longs a decimal instead of a double if that would round a stored value."""
-        kinds = {column.field: column.kind for column in self._output.changes_layout.columns}
-        wider = {}
-        for column in filter(is_open_double, layout.columns):
-            if kinds.get(column.field, column.kind) == column.kind:
-                continue
-            self._output.commit()  # The values in memory count, too.
-            if not holds(column, chain.from_iterable(self._values_of(column, stage))):
-                new = [change.row.get(column.field) for change in changes]
-                stored = chain.from_iterable(self._values_of(column, stage))
-                wider[column] = widened(column, chain(new, stored))
-        return layout.replacing(wider)
+    def stored_numbers(self, column: Column) -> Summary:
+        self._output.commit()  # The values in memory count, too.
+        parts = self._store.tables([column.name]) if self._store.state else ()
+        return summary_of_numbers(
+            type_of(column), (rows.column(0).combine_chunks() for rows in parts)
+        )
 
     def _with_wider_decimals(self, changes: list[Change], stage: Stage | None) -> ChangeLayout:
         """Give each open decimal a type that holds these values and those of the table."""
@@ -105,43 +94,18 @@ class LakeTable(ChangeTable):
         if not narrow:
             return layout
         self._output.commit()  # The values in memory count, too.
-        forms = {change.form for change in changes if change.op == PLAIN}
-        guessed = {field for form in forms for field in form.guessed}
         wider = {
-            column: self._widened(column, values, stage, is_guessed=column.field in guessed)
+            column: widened(column, chain(values, self._values_of(column, stage)))
             for column, values in narrow.items()
         }
         return layout.replacing(wider)
 
-    def _widened(
-        self, column: Column, values: list[Any], stage: Stage | None, *, is_guessed: bool
-    ) -> Column:
-        """Return the type for new and stored values. Stored guessed numbers do not become text.
-
-        They have lost their spelling. So their column widens only for the values before the first
-        that needs text, and the sink stops at that one.
-        """
-
-        def stored() -> Iterator[Any]:
-            return chain.from_iterable(self._values_of(column, stage))
-
-        def wider(count: int) -> Column:
-            return widened(column, chain(values[:count], stored()))
-
-        def needs_text(count: int) -> bool:
-            return wider(count).held_as == NUMERIC_TEXT
-
-        for_all = wider(len(values))
-        may_be_text = not is_guessed or all(each is None for each in stored())
-        if may_be_text or for_all.held_as != NUMERIC_TEXT:
-            return for_all
-        count = bisect_left(range(1, len(values)), True, key=needs_text)
-        return column if holds(column, values[:count]) else wider(count)
-
-    def _values_of(self, column: Column, stage: Stage | None) -> Iterator[list[Any]]:
+    def _values_of(self, column: Column, stage: Stage | None) -> Iterator[Any]:
         if isinstance(stage, LakeStage):
-            return (rows[column.name].to_pylist() for rows, _, _ in stage.parts())
-        return (rows.column(0).to_pylist() for rows in self._store.tables([column.name]))
+            parts = (rows[column.name] for rows, _, _ in stage.parts())
+        else:
+            parts = (rows.column(0) for rows in self._store.tables([column.name]))
+        return chain.from_iterable(part.to_pylist() for part in parts)
 
     def new_stage(self, migration: Migration | None) -> LakeStage:
         return LakeStage(self._store, lambda: self._output.changes_layout, migration)
@@ -152,9 +116,6 @@ class LakeTable(ChangeTable):
 
     def has_values(self, name: str) -> bool:
         return any(rows.column(0).null_count < len(rows) for rows in self._store.tables([name]))
-
-    def has_text(self, name: str) -> bool:
-        return not are_null_words(rows.column(0) for rows in self._store.tables([name]))
 
     def _rows_lacking(self, names: Sequence[str], count: int) -> Iterator[tuple[RowId, list[str]]]:
         if not self.has_values(UNAVAILABLE):  # This reads less than the keys.
@@ -195,7 +156,7 @@ class LakeTable(ChangeTable):
         )
         is_new = self._store.state is None
         empty = table_of([], self._output.changes_layout)
-        if has_new_types or migration.quoted or migration.dropped or migration.renamed:
+        if has_new_types or migration.plain or migration.dropped or migration.renamed:
             self._output.layout = self._output.layout.rewritten()
             self._store.rewrite(self._output.state(), partial(self._migrated, migration))
         else:
@@ -217,20 +178,35 @@ class LakeTable(ChangeTable):
         rows = rows.select([name for name in rows.schema.names if name not in gone])
         rows = rows.rename_columns([names.get(name, name) for name in rows.schema.names])
         option = self._output.options.types.option
-        for old, column in migration.retyped:
+        rows = self._with_plain_json(migration, rows)
+        for _, column in migration.retyped:
             name = name_of(column.name)
-            if name in rows.schema.names and column.field in migration.quoted:
-                index = rows.schema.get_field_index(name)
-                rows = rows.set_column(index, name, as_json(rows[name], old))
-            elif name in rows.schema.names and rows[name].type != arrow_type(column.arrow_kind):
-                index = rows.schema.get_field_index(name)
+            if name in rows.schema.names and rows[name].type != arrow_type(column.arrow_kind):
                 values = rows[name]
                 if values.type == pa.string() and not self._output.layout.origin:
-                    kind = pa.list_(arrow_type(column.arrow_kind))
-                    texts = without_null_words(values.to_pylist(), kind)
-                    values = pa.chunked_array([texts], pa.string())
-                rows = rows.set_column(index, name, retyped(values, column, option))
+                    clear = respeller(pa.list_(arrow_type(column.arrow_kind)), frozenset({()}))
+                    values = pa.chunked_array([clear(values.to_pylist())], pa.string())
+                rows = with_column(rows, name, retyped(values, column, option))
         return rows
+
+    def _with_plain_json(self, migration: Migration, rows: pa.Table) -> pa.Table:
+        """Decode the records of these rows again, for the fields that change their types."""
+        name_of = self._store.column_name
+        kept = [pair for pair in migration.kept if name_of(pair[1].name) in rows.schema.names]
+        changed = tuple(new for _, new in kept if new.field in migration.plain)
+        if not changed:
+            return rows
+        fields = {old.field: (name_of(new.name), type_of(old)) for old, new in kept}
+        changes = self.decoded_again(records_of(rows, fields).to_pylist())
+        layout = self._output.changes_layout._replace(columns=changed)
+        for change in changes:
+            change.row = {each.field: change.row.get(each.field) for each in changed}
+        for _, reason in convert_rows(changes, layout, self._output.options.types.option):
+            raise ValueError(f"a row in the table does not fit: {reason}")
+        decoded = table_of(changes, layout)
+        for column in changed:
+            rows = with_column(rows, name_of(column.name), decoded[column.name])
+        return with_column(rows, RAW_VALUE, decoded[RAW_VALUE]) if layout.keeps_bytes else rows
 
     # --- collecting a backlog ---
 
@@ -283,6 +259,7 @@ class LakeTable(ChangeTable):
     def commit_parts(self, parts: list[Any]) -> int:
         schema = table_of([], self._output.changes_layout).schema
         stage = self._staged(parts)
+        self._output.commit_summaries(schema.empty_table())
         self._store.replace_files(self._output.state(), schema, partial(self._replacement, stage))
         return len(stage)
 

@@ -6,8 +6,10 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from raftlog.clients.records.captured.definitions import Definition
-from raftlog.pipelines.tables.changes.kinds import known
+from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
+from raftlog.pipelines.tables.changes.kinds import JSONB, TEXT, known
 from raftlog.pipelines.tables.changes.layout import Column, Naming
+from raftlog.pipelines.tables.formats.types import is_number
 
 from ..stores.layout import Layout, Provenance
 
@@ -21,8 +23,8 @@ class Migration(NamedTuple):
     relaxed: list[Column]  # Those that the source now allows to be null.
     key: list[str]  # The names that the columns of the source's key will have.
     is_key_new: bool  # True if the key has other columns, or was not known.
-    # The fields of plain JSON that become JSON. Their stored strings need quotes.
-    quoted: frozenset[str] = frozenset()
+    # The retyped fields whose stored values come from plain JSON. They are decoded again.
+    plain: frozenset[str] = frozenset()
 
     @property
     def new_key(self) -> list[str]:
@@ -51,13 +53,15 @@ class Migration(NamedTuple):
         columns = [*self.added, *(new for old, new in self.renamed if exists(old.name))]
         return [new.name for new in columns if new.name not in ours and exists(new.name)]
 
-    def warnings(self) -> Iterator[str]:
+    def warnings(self, causes: Mapping[str, str] = {}) -> Iterator[str]:
+        """`causes` ends the sentence about a field that has another type."""
         for old in self.dropped:
             yield f"the column {old.name} is dropped, as in the source"
         for old, new in self.renamed:
             yield f"the column {old.name} is renamed to {new.name}"
         for old, new in self.retyped:
-            yield f"the column {new.name} changes from {old.arrow_kind} to {new.arrow_kind}"
+            change = f"the column {new.name} changes from {old.arrow_kind} to {new.arrow_kind}"
+            yield change + causes.get(new.field, "")
 
 
 def defined_layout(
@@ -117,7 +121,21 @@ def migration_between(before: Layout, after: Layout) -> Migration:
         ],
         key=[names[field] for field in new_origin.key],
         is_key_new=tuple(map(new_fields.get, old_origin.key)) != new_origin.key,
+        plain=frozenset(new.field for old, new in kept if _is_decoded_again(before, old, new)),
     )
+
+
+def _is_decoded_again(before: Layout, old: Column, new: Column) -> bool:
+    assert before.changes is not None
+    if before.origin is not None or (old.kind, old.held_as) == (new.kind, new.held_as):
+        return False
+    if old.field in (before.changes.summaries or ()) and not old.is_declared:
+        return True
+    kind = arrow_type(old.arrow_kind)
+    is_exact = is_number(kind) or old.kind == "boolean"  # Its cells are values of JSON.
+    if before.changes.keeps_bytes and old.is_declared:
+        return is_exact or old.kind in (TEXT, JSONB)
+    return is_exact and new.kind == JSONB
 
 
 def _predecessors(before: Layout, numbers: Mapping[str, int]) -> dict[str, Column]:

@@ -17,11 +17,11 @@ from raftlog.pipelines.tables.changes.change import (
     split_key_warning,
     unavailable_warning,
 )
-from raftlog.pipelines.tables.changes.kinds import BIGINT, NUMBER
 from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column, Naming
-from raftlog.pipelines.tables.changes.open_decimals import too_narrow
 from raftlog.pipelines.tables.changes.parsing import ChangeParser
+from raftlog.pipelines.tables.changes.plain_json import least_summary, respell
 from raftlog.pipelines.tables.formats.misfits import name_of
+from raftlog.pipelines.tables.formats.summary import Summary
 
 from ..output import Output
 from ..stores.store import State
@@ -93,25 +93,23 @@ class ChangeTable(ABC):
     def has_values(self, name: str) -> bool:
         """True if this column of the table is not null in some row."""
 
-    @abstractmethod
-    def has_text(self, name: str) -> bool:
-        """True if this column of text has a value other than a word such as `n/a`."""
+    def may_keep_bytes(self) -> bool:
+        """False if the user has made the table without the column for them."""
+        return True
 
-    def with_exact_numbers(
-        self, layout: ChangeLayout, changes: list[Change], stage: Stage | None
-    ) -> ChangeLayout:
-        """Return the next layout with kinds that keep all digits. In PostgreSQL, NUMBER does."""
-        longs = tuple(column for column in layout.columns if column.kind == BIGINT)
-        narrow = too_narrow(layout._replace(columns=longs), changes)
-        return layout.replacing({column: column._replace(kind=NUMBER) for column in narrow})
+    def stored_numbers(self, column: Column) -> Summary:
+        """Summarise a column whose layout has no summary, if its next type depends on that."""
+        return least_summary(column)
+
+    def decoded_again(self, texts: Iterable[bytes]) -> list[Change]:
+        """Return the rows of stored records for the current layout. Raises ValueError."""
+        changes = self.parser.parse_again(texts)
+        respell(changes, self._output.changes_layout)
+        return changes
 
     def type_name_of(self, column: Column) -> str:
         """Return the type for --types that keeps a guessed column as it is."""
         return name_of(arrow_type(column.arrow_kind))
-
-    def is_text(self, name: str) -> bool:
-        """False if the user has given this column of guessed text another type."""
-        return True
 
     def keeps_spelling(self, column: Column) -> bool:
         """True if this column of fractions can tell `2.5` from `2.50`."""

@@ -1,15 +1,17 @@
-"""PURE: why a sink stops at a guessed type, and which declarations let it continue."""
+"""Stops a sink at a guessed type that can't change, and names the declarations that continue."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 import pyarrow as pa
 from pyarrow import types
 
+from raftlog.base.text.exact_json import text_of
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.records.formats.problems import quoted
 from raftlog.clients.records.schemas.declared_types import (
     ITEM,
     Place,
@@ -19,72 +21,78 @@ from raftlog.clients.records.schemas.declared_types import (
 from raftlog.pipelines.tables.changes.arrow_rows import arrow_type
 from raftlog.pipelines.tables.changes.kinds import NUMBER, NUMERIC
 from raftlog.pipelines.tables.declared import Declared, Wanted
-from raftlog.pipelines.tables.formats.misfits import ROOMY_DECIMAL, declaration_of, holds, name_of
+from raftlog.pipelines.tables.formats.misfits import declaration_of, name_of
 from raftlog.pipelines.tables.formats.places import simple_types, type_at
-from raftlog.pipelines.tables.formats.types import JSON, NO_FIELDS, UNKNOWN, Type
+from raftlog.pipelines.tables.formats.rule import Change
+from raftlog.pipelines.tables.formats.types import NO_FIELDS, UNKNOWN, Type
 
-from ..stores.layout import Layout
-from .retyping import changed_partition_column
+from .appends.rewriting import changed_partition_column
+from .source.cursor import Cursor
+from .stores.layout import Layout
 
 NEW_TABLE: Final = "a new table (without the records that the topic has deleted)"
 
 
-def several_types(table: str, field: str, stored_as: str, fix: str) -> str:
-    """Return the warning for numbers or booleans that are stored with their other values."""
-    return (
-        f"{table}: {field} has values of several types, so it is stored as {stored_as}; "
-        f"a new table with {fix} would have that type, and the other records would be bad"
-    )
+class WrongGuess(ClientError):
+    """Some records need a type that a guessed column can't get. The text has the advice."""
+
+
+def add_until(
+    problem: WrongGuess, raw: pa.RecordBatch, add: Callable[[pa.RecordBatch], bool], cursor: Cursor
+) -> bool:
+    """Add the records before the first that has such a problem, and raise ClientError there.
+
+    Return False if `add` does, because the records must be read again.
+    """
+    if len(raw) == 1:
+        place = f"{cursor.topic.name}-{raw['partition'][0]}, offset {raw['offset'][0]}"
+        raise ClientError(f"stopped before {place}, because {problem}")
+    half = len(raw) // 2
+    if not add(raw[:half]):
+        return False
+    cursor.advance(raw[:half])
+    return add(raw[half:])
+
+
+def cause_of(value: object) -> str:
+    """Return the end of a sentence about a new type."""
+    return "" if value is None else f", for the value {quoted(text_of(value))}"
+
+
+def several_types(table: str, place: Place) -> str:
+    return f"{table}: {text_of_place(place)} has values of several types, so it is stored as text"
 
 
 def wrong_guess(
     layout: Layout,
     option: Callable[[str], str],
-    place: Place,
+    change: Change,
+    value: object,
     *,
-    for_all: Type,
     as_before: str | None,
     keeps_spelling: bool = False,
-) -> str:
-    """Return why a sink stops at a value that a guessed type can't hold, and how to continue.
+) -> WrongGuess:
+    """Return the error for a value that needs a change which the table can't make by itself.
 
-    The type `for_all` holds all values. The declaration `as_before` keeps the column as it is.
+    The declaration `as_before` keeps the column as it is.
     """
-    declaration = declaration_of(place, for_all)
+    place, old, new = change
+    declaration = declaration_of(place, new)
     advice = option(declaration) if keeps_spelling else advice_for(layout, option, declaration)
+    if not types.is_nested(old) and old != pa.string() and not layout.keeps_bytes:
+        advice += " (an earlier word for no value, such as 'NA', stays null)"
     cause = (
-        f"its value of {text_of_place(place)} does not fit the type that was guessed from "
-        f"earlier ones. To keep all values as {'JSON' if for_all == JSON else 'text'}: {advice}"
+        f"its value {quoted(text_of(value))} of {text_of_place(place)} does not fit the type that "
+        f"was guessed from earlier ones. To make the column {name_of(new)}: {advice}"
     )
     if as_before is None:
-        return cause
+        return WrongGuess(cause)
     effect = "make each record bad that does not fit it"
-    if as_before == declaration_of(place, pa.string()):  # Declared text takes any value.
+    if old == pa.string():  # Declared text takes any value.
         effect = "store such values as text"
-    elif as_before == declaration_of(place, pa.int64()):
+    elif old == pa.int64():
         effect += ", also one with a fraction"
-    return f"{cause}. To keep the type, and {effect}: {option(as_before)}"
-
-
-def numbers_after_words(
-    layout: Layout,
-    option: Callable[[str], str],
-    place: Place,
-    numbers: Iterable[object],
-    *,
-    type_name: str = "double",
-) -> str:
-    """Return why a sink stops at the first numbers of a column that has only words like `n/a`."""
-    if type_name == "double" and not all(holds(pa.float64(), each) for each in numbers):
-        type_name = name_of(ROOMY_DECIMAL)
-    field = text_of_place(place)
-    return (
-        f"its value of {field} is a number, but the column is text, in which 9 is larger than 10. "
-        "It has no values now, or only words such as 'n/a'. To make such words null, and each "
-        "record bad that does not fit the type: "
-        f"{advice_for(layout, option, f'{field}={type_name}')}. "
-        f"To keep all values as text: {option(declaration_of(place, pa.string()))}"
-    )
+    return WrongGuess(f"{cause}. To keep the type, and {effect}: {option(as_before)}")
 
 
 def advice_for(layout: Layout, option: Callable[[str], str], declaration: str) -> str:

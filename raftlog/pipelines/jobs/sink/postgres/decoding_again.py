@@ -1,0 +1,87 @@
+"""Decodes the records of a table again, for columns of plain JSON that change their types.
+
+It takes two steps, within the transaction that alters the columns. Before that, each row whose cell
+may stop being its value gets its record back. Afterwards, those records are decoded.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable, Iterable, Sequence
+
+from psycopg.sql import Literal
+
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.tables.changes.change import Change
+from raftlog.pipelines.tables.changes.kinds import JSONB
+from raftlog.pipelines.tables.changes.layout import Column
+from raftlog.pipelines.tables.columns import RAW_VALUE
+
+from ..upserts.migrations import Migration
+from .store import PART_ROWS, PostgresStore, quote
+from .text import Unfit, texts_of, unsized
+
+
+def restore_bytes(store: PostgresStore, migration: Migration, columns: Sequence[Column]) -> None:
+    """Write the JSON of their cells into the rows that have a value in one of these columns."""
+    # JSON holds each value as it is.
+    filled = ", ".join(quote(each.name) for each in columns if each.kind != JSONB)
+    if not filled:
+        return
+    existing = store.column_types()
+    fields = ", ".join(
+        f"({Literal(old.field).as_string()}, to_json(t.{quote(old.name)}))"
+        for old, _ in migration.kept
+        if old.name in existing
+    )
+    record = (
+        f"SELECT json_object_agg(field, value)::text FROM (VALUES {fields}) AS f (field, value) "
+        "WHERE value IS NOT NULL"
+    )
+    store.database.run(
+        f"UPDATE {store.sql_name} t SET {RAW_VALUE} = convert_to(({record}), 'UTF8') "
+        f"WHERE {RAW_VALUE} IS NULL AND num_nonnulls({filled}) > 0"
+    )
+
+
+def decode_again(
+    store: PostgresStore,
+    columns: Sequence[Column],
+    decode: Callable[[Iterable[bytes]], list[Change]],
+) -> None:
+    """Set these columns in the rows that have their bytes, and drop the bytes that are needless."""
+    types = store.base_types()
+    names = [f"c{index}" for index in range(len(columns))]
+    arrays = ", ".join(f"${number + 4}::text[]" for number in range(len(columns)))
+    settings = [
+        f"{quote(each.name)} = s.{name}::{unsized(types[each.name])}"
+        for each, name in zip(columns, names, strict=True)
+    ]
+    update = (
+        f"UPDATE {store.sql_name} t SET {', '.join(settings)}, "
+        f"{RAW_VALUE} = CASE WHEN s.keeps_bytes THEN t.{RAW_VALUE} END "
+        f"FROM unnest($1::oid[], $2::tid[], $3::bool[], {arrays}) "
+        f"AS s (part, place, keeps_bytes, {', '.join(names)}) "
+        "WHERE t.tableoid = s.part AND t.ctid = s.place"
+    )
+    with store.database.connection.cursor(uuid.uuid4().hex) as cursor:
+        cursor.execute(
+            f"SELECT tableoid, ctid::text, {RAW_VALUE} FROM {store.sql_name} "
+            f"WHERE {RAW_VALUE} IS NOT NULL"
+        )
+        while rows := cursor.fetchmany(PART_ROWS):
+            parts, places, texts = map(list, zip(*rows, strict=True))
+            try:
+                changes = decode(texts)
+                cells = [
+                    texts_of(
+                        [one.row.get(each.field) for one in changes], each.kind, types[each.name]
+                    )
+                    for each in columns
+                ]
+            except (ValueError, Unfit) as problem:
+                raise ClientError(f"{store.place}: {problem}; declare another type") from None
+            keeps_bytes = [change.is_respelled for change in changes]
+            store.database.run(
+                update, parts, places, keeps_bytes, *(one.to_pylist() for one in cells)
+            )

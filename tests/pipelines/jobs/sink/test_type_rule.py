@@ -1,0 +1,231 @@
+"""A table does not depend on the runs and batches in which its records came."""
+
+from __future__ import annotations
+
+import json
+import re
+from decimal import Decimal
+from itertools import pairwise
+
+import pyarrow as pa
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from raftlog.clients.connection.errors import ClientError
+from raftlog.pipelines.tables.lake_partitions import parse_partitions
+from tests.pipelines.jobs.sink.in_memory import MemoryStore, MemoryTopic
+from tests.pipelines.tables.messy_streams import parsed, streams
+
+both_kinds = pytest.mark.parametrize("upserts", [False, True], ids=["append", "upsert"])
+cuts = st.sets(st.integers(1, 9), max_size=3)
+chunk_sizes = st.sampled_from([1, 2, 100])
+
+
+def runs_of(records, cuts):
+    ends = [0, *sorted(each for each in cuts if each < len(records)), len(records)]
+    return [records[start:end] for start, end in pairwise(ends)]
+
+
+def values_of(value):
+    """Return a cell or a parsed record, without the spelling of numbers and without null fields."""
+    if isinstance(value, dict):
+        return {name: values_of(each) for name, each in value.items() if each is not None}
+    if isinstance(value, list):
+        return list(map(values_of, value))
+    if isinstance(value, str) and re.match(r"[\[{]|-?[0-9]+[.eE][-+0-9eE]+$", value):
+        return "JSON", values_of(parsed(value))
+    if isinstance(value, str) and re.fullmatch("-?(0|[1-9][0-9]*)", value):
+        return "JSON", Decimal(value)
+    if isinstance(value, bool):
+        return ("boolean", value)
+    return Decimal(repr(value)) if isinstance(value, float) else value
+
+
+def cells_of(rows):
+    names = [name for name in ("_offset", "v", "w") if name in rows.schema.names]
+    return values_of(rows.select(names).to_pylist())
+
+
+def types_of(rows):
+    def unordered(kind):
+        if pa.types.is_struct(kind):
+            return {field.name: unordered(field.type) for field in kind}
+        return [unordered(kind.value_type)] if pa.types.is_list(kind) else kind
+
+    return unordered(pa.struct(rows.schema))
+
+
+def kept_records(rows):
+    return [each and values_of(parsed(each)) for each in rows["_raw_value"].to_pylist()]
+
+
+def filled(topic, *types, **options):
+    topic.sink(store := MemoryStore(), *types, **options)
+    return store
+
+
+@both_kinds
+@given(records=streams(), cuts=cuts, chunk_rows=chunk_sizes)
+@example(records=['{"v": 1}', '{"v": "NA"}', '{"v": "DE"}', '{"v": [1]}'], cuts={2, 3}, chunk_rows=1)
+def test_several_runs_give_the_table_of_one_run_and_of_read(upserts, records, cuts, chunk_rows):
+    topic = MemoryTopic(chunk_rows=chunk_rows)
+    store = MemoryStore()
+    for run in runs_of(records, cuts):
+        topic.send(*run)
+        topic.sink(store, upserts=upserts)
+    rows = store.read()
+    at_once = filled(MemoryTopic(*records), upserts=upserts).read()
+
+    assert rows["_offset"].to_pylist() == list(range(len(records)))
+    assert types_of(rows) == types_of(at_once)
+    assert cells_of(rows) == cells_of(at_once)
+    assert cells_of(rows) == cells_of(topic.read(latest="rows" if upserts else False))
+    if "_raw_value" in rows.schema.names:
+        assert kept_records(rows) == kept_records(at_once)
+
+
+@both_kinds
+@given(records=streams(), cuts=cuts)
+def test_each_row_gives_back_its_values(upserts, records, cuts):
+    """A column of JSON shows the values as they are, so all that a table has lost would show."""
+    topic = MemoryTopic()
+    store = MemoryStore()
+    keys = [min(number, 7 - number % 2) for number in range(len(records))]
+    for run in runs_of(records, cuts):
+        topic.send(*run, keys=keys[len(topic.records) :])
+        topic.sink(store, upserts=upserts)
+    topic.sink(store, "v=json", upserts=upserts)
+    sent = [parsed(records[offset]).get("v") for offset in store.column("_offset")]
+    assert len(sent) == (len(set(keys)) if upserts else len(records))
+    assert values_of([each and parsed(each) for each in store.column()]) == values_of(sent)
+
+
+@pytest.mark.parametrize("table", ["partitioned", "old", "old with upserts"])
+@given(records=streams(), cuts=cuts, way=st.sampled_from([0, -1]))
+def test_a_table_that_cannot_widen_stops_with_advice_that_works(table, records, cuts, way):
+    options = {"upserts": table == "old with upserts"}
+    if table == "partitioned":
+        options["partition_by"] = parse_partitions(["v"])
+    topic = MemoryTopic({"v": 1})
+    store = filled(topic, **options)
+    if table != "partitioned":
+        store.forget_summaries()
+    types = []
+    for run in runs_of(records, cuts):
+        topic.send(*run)
+        for _ in range(10):
+            try:
+                topic.sink(store, *types, **options)
+                break
+            except ClientError as error:
+                offset, ways = re.fullmatch(r"stopped .*?offset (\d+), (.*)", str(error)).groups()
+            assert store.state.offsets == {0: int(offset)}
+            advice = re.findall(r"(a new table [^:]*?)?--types '?([^ ']+)", ways)
+            needs_new_table, declaration = advice[way]
+            types = [*(each for each in types if not each.startswith(declaration[0])), declaration]
+            if needs_new_table:
+                store = MemoryStore()
+                options.pop("partition_by", None)
+        else:
+            pytest.fail("the advice does not end the stops")
+
+    bad = store.for_errors().column("_offset")
+    assert {*store.column("_offset"), *bad} == set(range(len(topic.records)))
+    assert types or not bad or table == "partitioned"  # No directory has a very long name.
+
+
+# The runs of the field `v`, and the column that results.
+STREAMS = {
+    "a word, then numbers": ([["pending"], [9, 10]], ["pending", "9", "10"]),
+    "numbers in quotes, then numbers": ([["9", "10"], [100]], [9, 10, 100]),
+    "numbers, then some in quotes": ([[10], ["12.50"]], [10, 12.5]),
+    "a long and a fraction": ([[2**60 + 1], [1.5]], [2**60 + 1, Decimal("1.5")]),
+    "doubles, then 22 digits": ([[1.5], [10**21 + 1]], [Decimal("1.5"), 10**21 + 1]),
+    "NA, then countries": ([[49, "NA"], ["DE"]], ["49", "NA", "DE"]),
+    "words for no value, then numbers": ([["", "n/a"], [5]], [None, None, 5]),
+    "numbers, then a word": ([[101], ["12B"]], ["101", "12B"]),
+    "prices, then a word": ([[9.99, 10, 10.0], ["free"]], ["9.99", "10", "10", "free"]),
+    "booleans, then a number": ([[True], [1]], ["true", "1"]),
+    "nulls, then a number": ([[None], [1]], [None, 1]),
+    "dates": ([["2026-01-31"], ["2026-02-01"]], ["2026-01-31", "2026-02-01"]),
+    "text, then a number": ([["a", "b"], [1]], ["a", "b", "1"]),
+    "numbers in quotes, a word, a number": ([["9"], ["x"], [1]], ["9", "x", "1"]),
+    "an object, then a word": ([[{"a": 1}], ["x"]], ['{"a": 1}', '"x"']),
+    "text, a number, a list": ([["7"], ["x", 7], [[7]]], ['"7"', '"x"', "7", "[7]"]),
+}
+
+
+@both_kinds
+@pytest.mark.parametrize("name", STREAMS)
+def test_an_ordinary_stream_widens_without_a_look_at_the_table(name, upserts):
+    runs, expected = STREAMS[name]
+    topic = MemoryTopic()
+    store = MemoryStore()
+    for run in runs:
+        topic.send(*({"id": 1, "v": value} for value in run))
+        topic.sink(store, upserts=upserts)
+    assert store.column() == filled(topic, upserts=upserts).column() == expected
+    assert store.read_count == store.state.layout.rewrite_count
+
+
+def test_an_object_gets_its_columns_with_its_first_values():
+    store = filled(topic := MemoryTopic({"v": {"a": None}, "w": {}}))
+    topic.send({"v": {"a": 1}, "w": {"b": ["n/a"]}})
+    topic.sink(store)
+    topic.send({"w": {"b": [2]}}, {"v": {"A": 2}})
+    topic.sink(store)
+    assert store.column("w") == [{"b": None}, {"b": [None]}, {"b": [2]}, None]
+    assert store.column() == ["{}", '{"a": 1}', None, '{"A": 2}']  # A struct ignores case.
+
+
+@both_kinds
+def test_a_new_type_is_explained_with_its_first_value(upserts):
+    store = filled(topic := MemoryTopic({"v": 1, "w": 1}, {"w": "x"}), upserts=upserts)
+    topic.send({"v": 2}, {"v": "12B"}, {"v": "13C"})
+    topic.sink(store, upserts=upserts)
+    mixed, rewritten = topic.warnings
+    assert "w has values of several types" in mixed
+    assert re.search("the column v .* for the value '12B'$", rewritten)
+
+
+@both_kinds
+def test_a_declared_type_stays_and_its_rows_keep_their_words(upserts):
+    store = filled(topic := MemoryTopic({"v": 1}, {"v": "n/a"}), "v=long", upserts=upserts)
+    topic.send({"v": 2.5})
+    topic.sink(store, upserts=upserts)
+    assert store.for_errors().column("_offset") == [2]
+    topic.sink(store, "v=string", upserts=upserts, repairs=True)
+    assert store.column() == ["1", "n/a", "2.5"]
+    assert store.column("_raw_value") == [None] * 3
+
+
+@both_kinds
+def test_stored_fractions_do_not_become_declared_text(upserts):
+    """Declared text has the spelling of the record, such as 2.50."""
+    store = filled(topic := MemoryTopic({"v": 2.5}), upserts=upserts)
+    with pytest.raises(ClientError, match="have lost their spelling"):
+        topic.sink(store, "v=string", upserts=upserts)
+
+
+@both_kinds
+def test_an_old_table_widens_its_numbers_exactly(upserts):
+    store = filled(topic := MemoryTopic({"v": 2**60 + 1, "w": 1}), upserts=upserts)
+    store.forget_summaries()
+    topic.send({"v": 0.5, "w": 0.5}, {"v": "0.25"}, {"w": "x"})
+    with pytest.raises(ClientError, match="offset 3, because its value 'x' of w does not fit"):
+        topic.sink(store, upserts=upserts)
+    assert store.column() == [2**60 + 1, Decimal("0.5"), Decimal("0.25")]
+    assert store.column("w") == [1, 0.5, None]
+    assert json.loads(store.state.layout.text())["version"] == 4
+
+
+def test_change_events_keep_no_bytes_and_lose_no_word():
+    def event(value):
+        return {"op": "c", "source": {}, "after": {"v": value}}
+
+    store = filled(topic := MemoryTopic(event(1)), upserts=True)
+    topic.send(event("n/a"), event("12.50"))
+    topic.sink(store, upserts=True)
+    assert store.column() == ["1", "n/a", "12.50"]
+    assert "_raw_value" not in store.schema().names
