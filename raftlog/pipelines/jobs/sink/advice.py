@@ -77,6 +77,8 @@ def wrong_guess(
     The declaration `as_before` keeps the column as it is.
     """
     place, old, new = change
+    if is_number(new) and any(each.column == place[0] for each in layout.partition_by):
+        new = pa.string()  # No table is partitioned by fractions.
     declaration = declaration_of(place, new)
     advice = option(declaration) if keeps_spelling else advice_for(layout, option, declaration)
     if not types.is_nested(old) and old != pa.string() and not layout.keeps_bytes:

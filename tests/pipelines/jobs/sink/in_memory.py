@@ -6,7 +6,6 @@ import json
 import uuid
 from collections import defaultdict
 from contextlib import ExitStack, contextmanager
-from decimal import Decimal
 from functools import partial
 from itertools import count
 from types import SimpleNamespace

@@ -67,7 +67,9 @@ def filled(topic, *types, **options):
 
 @both_kinds
 @given(records=streams(), cuts=cuts, chunk_rows=chunk_sizes)
-@example(records=['{"v": 1}', '{"v": "NA"}', '{"v": "DE"}', '{"v": [1]}'], cuts={2, 3}, chunk_rows=1)
+@example(
+    records=['{"v": 1}', '{"v": "NA"}', '{"v": "DE"}', '{"v": [1]}'], cuts={2, 3}, chunk_rows=1
+)
 def test_several_runs_give_the_table_of_one_run_and_of_read(upserts, records, cuts, chunk_rows):
     topic = MemoryTopic(chunk_rows=chunk_rows)
     store = MemoryStore()
@@ -121,12 +123,11 @@ def test_a_table_that_cannot_widen_stops_with_advice_that_works(table, records, 
             except ClientError as error:
                 offset, ways = re.fullmatch(r"stopped .*?offset (\d+), (.*)", str(error)).groups()
             assert store.state.offsets == {0: int(offset)}
-            advice = re.findall(r"(a new table [^:]*?)?--types '?([^ ']+)", ways)
+            advice = re.findall(r"(a new table [^:]*?)?--types '?([^ '=]+=[\w(,)]+)", ways)
             needs_new_table, declaration = advice[way]
             types = [*(each for each in types if not each.startswith(declaration[0])), declaration]
             if needs_new_table:
                 store = MemoryStore()
-                options.pop("partition_by", None)
         else:
             pytest.fail("the advice does not end the stops")
 
