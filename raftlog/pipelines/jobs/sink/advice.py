@@ -24,7 +24,7 @@ from raftlog.pipelines.tables.declared import Declared, Wanted
 from raftlog.pipelines.tables.formats.misfits import declaration_of, name_of
 from raftlog.pipelines.tables.formats.places import simple_types, type_at
 from raftlog.pipelines.tables.formats.rule import Change
-from raftlog.pipelines.tables.formats.types import NO_FIELDS, UNKNOWN, Type
+from raftlog.pipelines.tables.formats.types import NO_FIELDS, UNKNOWN, Type, is_number
 
 from .appends.rewriting import changed_partition_column
 from .source.cursor import Cursor

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from decimal import Decimal
 from typing import Any
 from unittest import mock
 
 import pytest
 
+from raftlog import Record
 from raftlog.pipelines.jobs.runtime.work import Stopped
 from raftlog.pipelines.jobs.sink import sink as sinks
 from raftlog.pipelines.jobs.sink.stores import store as stores
@@ -20,6 +22,28 @@ from raftlog.testing import Cluster
 from tests.pipelines.tables.lakes import Lake
 
 STORES = {"delta": DeltaStore, "iceberg": IcebergStore}
+# Three runs of a sink in which each field changes its type, and the columns that result.
+MESSY_RUNS = [
+    [Record(value, key=f"{run}.{index}") for index, value in enumerate(values)]
+    for run, values in enumerate(
+        [
+            [
+                {"code": 49, "sale": "", "id": 2**60 + 1, "any": "7", "at": {"x": [1]}},
+                {"code": "NA", "sale": "n/a", "price": 10, "flag": True},
+            ],
+            [{"code": 7, "sale": 5, "price": "12.50", "any": 7, "at": {"x": [0.5, "n/a"]}}],
+            [{"code": "DE", "sale": 2.5, "id": 0.5, "price": "free", "flag": 1, "any": [7]}],
+        ]
+    )
+]
+MESSY_COLUMNS = {
+    "code": ["49", "NA", "7", "DE"],
+    "sale": [None, None, 5, 2.5],
+    "id": [2**60 + 1, None, None, Decimal("0.5")],
+    "price": [None, "10", "12.50", "free"],
+    "flag": [None, "true", None, "1"],
+    "any": ['"7"', None, "7", "[7]"],
+}
 
 
 def numbered(*numbers: Any) -> list[str]:

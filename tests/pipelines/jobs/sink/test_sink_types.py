@@ -1,4 +1,4 @@
-"""The types of a sink's table: widening, declarations, and the repair of bad records."""
+"""The types of a real table: rewrites, schemas, partitions, and the repair of bad records."""
 
 from __future__ import annotations
 
@@ -10,27 +10,29 @@ from decimal import Decimal
 from io import BytesIO
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import fastavro
 import pyarrow as pa
 import pytest
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from deltalake import write_deltalake
-from raftlog.pipelines.jobs.sink.appends.advice import NEW_TABLE
 
 import raftlog
 from raftlog import Admin, Record
-from raftlog.pipelines.jobs.sink.appends import column_choice
-from raftlog.pipelines.jobs.sink.appends.builder import AppendBuilder
+from raftlog.pipelines.jobs.sink.advice import NEW_TABLE
 from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore
-from raftlog.pipelines.jobs.sink.stores.layout import Layout
 from raftlog.pipelines.tables.declared import as_job_key
 from raftlog.pipelines.tables.lake_partitions import parse_partitions, unfit_for_partitions
-from raftlog.pipelines.tables.scan import ROWS_MAX
 from raftlog.testing import Cluster
 from tests.in_process import run_here
-from tests.pipelines.jobs.sink.sink_runs import STORES, before_commit, follow, numbered
+from tests.pipelines.jobs.sink.sink_runs import (
+    MESSY_COLUMNS,
+    MESSY_RUNS,
+    STORES,
+    before_commit,
+    follow,
+    numbered,
+)
 from tests.pipelines.tables.lakes import Lake
 from tests.pipelines.tables.test_read import MILLIS, NOON, NOON_MS, avro_file, write
 from tests.pipelines.tables.test_types import decimal
@@ -39,69 +41,29 @@ TopicWith = Callable[..., str]
 REPAIR = ("--types", "n=double", "--repair")
 
 
-@pytest.mark.soak_except(lake="iceberg")
-def test_the_first_record_does_not_make_a_table_narrow(
-    lake: Lake, topic_with: TopicWith, cluster: Cluster, admin: Admin
+@pytest.mark.parametrize("upserts", [False, True], ids=["append", "upsert"])
+def test_a_table_follows_the_types_of_its_records(
+    lake: Lake, topic_with: TopicWith, cluster: Cluster, admin: Admin, upserts: bool
 ) -> None:
-    first = {
-        "mag": 2,
-        "id": 2**60 + 1,
-        "at": {"depth": [1], "name": "x"},
-        "tags": [],
-        "parts": [],
-        "title": "Up",
-    }
-    second = {
-        "mag": 1.6,
-        "id": 2,
-        "at": {"depth": [0.54], "name": "y"},
-        "tags": ["a"],
-        "parts": [{"n": 1}],
-        "title": 1776,
-    }
-    topic = topic_with(json.dumps(first | {"room": 101}))
-    warnings = follow(
-        cluster,
-        topic,
-        lake,
-        lambda: admin.produce(topic, [json.dumps(second)]),
-    )
-    assert lake.read().select(list(first)).to_pylist()[:2] == [first, second | {"title": "1776"}]
-    assert lake.read().schema.names[:6] == list(first)
-    # A double would round the first id, and numbers stay numbers once the sink has caught up.
-    admin.produce(topic, ['{"id": 1e-30}', '{"room": "12B"}'])
-    options: list[str] = []
-    for _ in range(2):
-        options = ["--types", lake.refusal(topic, *options).split()[-1].strip("'")]
-    lake.sink(topic, *options)
-    assert lake.errors.column("_offset") == [2, 3]
-    assert lake.column("room") == [101, None]
-    assert any("the column mag becomes double" in warning for warning in warnings)
-    assert any(
-        "title has strings, so its other values are stored as text" in warning
-        for warning in warnings
-    )
-    assert lake.sink(topic) == []
-
-
-@pytest.mark.soak_except(lake="delta")
-@pytest.mark.parametrize(
-    ("numbers", "kind"),
-    [
-        (["12345678901234567.89", "17.991", "0.30000000000000004"], pa.decimal128(38, 18)),
-        ([2**64 + 1, "17.99", 25 * 10**19 + 1], pa.decimal128(38, 2)),
-        ([10**19, "0.5", "1.4285714285714285e-05"], pa.float64()),
-        ([10**30 + 1, "17.99", "17.991"], pa.decimal128(38, 3)),
-    ],
-)
-def test_a_decimal_gets_the_roomiest_exact_type(admin: Admin, topic_with, lake, numbers, kind):
-    topic = topic_with(f'{{"net": {numbers[0]}}}')
-    lake.sink(topic)
-    for number in numbers[1:]:
-        admin.produce(topic, [f'{{"net": {number}}}'])
-        lake.sink(topic)
-    assert lake.read().schema.field("net").type == kind
-    assert [Decimal(str(each)) for each in lake.column("net")] == list(map(Decimal, numbers))
+    """test_type_rule.py has the decisions. This shows that the real formats carry them out."""
+    first, second, third = MESSY_RUNS
+    topic = topic_with(*first)
+    follow(cluster, topic, lake, lambda: admin.produce(topic, second), upserts=upserts)
+    admin.produce(topic, third)
+    notes = lake.notes(topic, *["--upsert"] * upserts)
+    assert re.search("the column code .*, for the value 'DE'", notes)
+    assert lake.read().select(list(MESSY_COLUMNS)).to_pydict() == MESSY_COLUMNS
+    assert not lake.errors.path.exists()
+    if not upserts:
+        assert lake.column("at") == [{"x": [1]}, None, {"x": [0.5, None]}, None]
+        with pytest.warns(RuntimeWarning, match="sent with these bytes"):
+            raftlog.write(copy := topic_with(), lake.read().drop_columns(["any", "at"]))
+        assert [json.loads(each.value)["code"] for each in admin.consume(copy)] == [
+            49,
+            "NA",
+            7,
+            "DE",
+        ]
 
 
 @pytest.mark.soak_except(lake="delta")
@@ -148,18 +110,6 @@ def test_a_schema_in_a_header_follows_a_line_of_text(
     assert lake.column() == [None, 33]
 
 
-@pytest.mark.soak_except(lake="delta")
-def test_earlier_objects_fill_the_fields_or_stay_whole(
-    lake: Lake, topic_with: TopicWith, admin: Admin
-) -> None:
-    whole = ["test", "", '{"n": "12B", "id": 1}', '{"_whole_value": "x"}']
-    lake.sink(topic := topic_with(*whole, "again"))
-    admin.produce(topic, [' {"n": 1}', '\n{\n  "n": 2\n}'])
-    lake.sink(topic)
-    assert lake.column("_whole_value") == ["test", "", None, whole[3], "again", None, None]
-    assert lake.column() == [None, None, '"12B"', None, None, "1", "2"]
-
-
 @pytest.mark.usefixtures("old_tables")
 @pytest.mark.soak_except(lake="delta")
 def test_fields_in_a_large_table_of_text_get_a_warning(
@@ -188,112 +138,18 @@ def test_rows_of_a_table_return_to_their_partitions(
     }
 
 
-@pytest.mark.soak_except(lake="delta")
-def test_a_table_of_an_earlier_release_widens_too(
-    lake: Lake, topic_with: TopicWith, admin: Admin
+def test_the_advice_for_a_pattern_names_the_topic(
+    topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
     topic = topic_with(*numbered(1))
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(
-            "raftlog.pipelines.jobs.sink.appends.reading.Layout",
-            lambda *fields, may_widen=False: Layout(*fields),
-        )
-        lake.sink(topic)
-    admin.produce(topic, numbered(1.5, 2))
-    lake.sink(topic)
-    assert lake.column() == [1, 1.5, 2]
-
-
-@pytest.mark.usefixtures("old_tables")
-def test_a_guessed_type_widens_in_a_large_table(
-    lake: Lake, topic_with: TopicWith, admin: Admin
-) -> None:
-    large = 2**60 + 1
-    first = {"price": 10, "at": {"x": [1]}, "id": large, "sum": 0.1, "name": "a", "count": 1}
-    second = {"price": 9.99, "at": {"x": [0.5]}, "id": 0.5, "sum": large, "name": 7, "count": 2}
-    topic = topic_with(json.dumps(first))
-    lake.sink(topic, "--types", "count=long")
-    admin.produce(topic, [json.dumps(second), '{"count": 2.5}'])
-    lake.sink(topic)
-    assert lake.read().select(list(first)).to_pylist() == [
-        first | {"sum": Decimal("0.1")},
-        second | {"name": "7"},
-    ]
-    assert lake.errors.column("_raw_value") == [b'{"count": 2.5}']
-
-
-@pytest.mark.soak_except(lake="delta")
-def test_a_column_that_cannot_widen_is_read_only_once(
-    lake: Lake, topic_with: TopicWith, admin: Admin
-) -> None:
-    topic = topic_with(*numbered(2**60 + 1))
-    lake.sink(topic)
-    admin.produce(topic, numbered(1e-30, 2e-30, 3e-30))
-    with (
-        mock.patch.object(AppendBuilder, "chunk_limits", (1, None)),
-        mock.patch.object(column_choice, "retyped_rows", wraps=column_choice.retyped_rows) as spy,
-    ):
-        lake.refusal(topic)
-    attempts = [str(call.args[0]) for call in spy.call_args_list]
-    assert len(attempts) == len(set(attempts)) > 0
-    assert (lake.column(), lake.errors.path.exists()) == ([2**60 + 1], False)
-
-
-@pytest.mark.soak_except(lake="delta")
-def test_a_sink_stops_before_a_value_of_another_shape(
-    lake: Lake, topic_with: TopicWith, admin: Admin
-) -> None:
-    columns: dict[str, list[Any]] = {
-        "text": ["", {"a": 1}],
-        "object": [{"a": 1}, "n/a"],
-        "list": [[1], 2],
-        "items": [[{"a": 1}], {"a": 1}],
-        "empty": [[], 2],
-    }
-    first = {name: each[0] for name, each in columns.items()}
-    lake.sink(topic := topic_with(json.dumps(first)))
-    admin.produce(topic, [json.dumps({name: each[1]}) for name, each in columns.items()])
-    options: list[str] = []
-    for name in columns:
-        advice = re.findall(r"--types (\S+=\w+)", lake.refusal(topic, *options))
-        # A declared part of an object would not widen, so its later fractions would be bad.
-        assert advice[advice.index(f"{name}=json") + 1 :] == ["text=string"] * (name == "text")
-        options = ["--types", f"{name}=json"]
-    lake.sink(topic, *options)
-    found = {name: list(map(json.loads, filter(None, lake.column(name)))) for name in columns}
-    assert (found, lake.errors.path.exists()) == (columns, False)
-
-
-@pytest.mark.soak_except(lake="delta")
-def test_declared_text_takes_an_object(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
-    lake.sink(topic := topic_with(*numbered("")))
-    admin.produce(topic, numbered({"a": 1}))
-    lake.sink(topic, *lake.refusal(topic).split()[-2:])
-    assert lake.column() == ["", '{"a": 1}']
-
-
-@pytest.mark.soak_except(lake="delta")
-def test_nested_fractions_do_not_become_text(lake: Lake, topic_with: TopicWith) -> None:
-    topic = topic_with('{"at": {"x": 101, "n": 1}, "sizes": [101, 2.5]}', '{"at": {"x": 2.5}}')
-    lake.sink(topic, "--types", "empty=double")
-    for declaration in ("at=string", "at.x=string", "at=map<string>", "sizes=list<string>"):
-        assert "have lost their spelling" in lake.refusal(topic, "--types", declaration)
-    lake.sink(topic, "--types", "at.n=string,empty=string")
-    assert lake.column("at") == [{"x": 101, "n": "1"}, {"x": 2.5, "n": None}]
-
-
-@pytest.mark.parametrize("mode", [(), ("--upsert",)], ids=["append", "upsert"])
-def test_the_advice_for_a_pattern_names_the_topic(
-    topic_with: TopicWith, admin: Admin, tmp_path: Path, mode: tuple[str, ...]
-) -> None:
-    topic = topic_with(Record({"n": 1}, key="a"))
-    command = ("sink", f"{topic}*", "--delta", str(tmp_path), "--until-end", *mode)
+    command = ("sink", f"{topic}*", "--delta", str(tmp_path), "--until-end", "--partition-by", "n")
     run_here(*command)
-    admin.produce(topic, [Record({"n": "12B"}, key="b")])
+    admin.produce(topic, numbered("12B", 2))
     notes = run_here(*command, status=1)[1]
-    assert set(re.findall(r"--types (\S+=\w+)", notes)) == {f"{topic}:n=string", f"{topic}:n=long"}
-    run_here(*command, "--types", f"{topic}:n=string")
-    assert Lake("delta", tmp_path / topic).column() == ["1", "12B"]
+    assert f"partitioned by n, so only {NEW_TABLE} with --types {topic}:n=string" in notes
+    assert re.findall(r"--types (\S+=\w+)", notes)[-1] == f"{topic}:n=long"
+    run_here(*command, "--types", f"{topic}:n=long")
+    assert Lake("delta", tmp_path / topic).column() == [1, 2]
 
 
 @pytest.mark.soak_except(lake="iceberg")
@@ -361,24 +217,6 @@ def test_a_repair_adds_each_record_once(lake: Lake, with_bad_records: str, admin
         [1, 1.5, 2, 2.5, 3.5],
         [b"text", b"worse"],
     )
-
-
-@pytest.mark.parametrize("is_new", [True, False], ids="is_new={}".format)
-@pytest.mark.soak_except(lake="iceberg")
-def test_a_misspelt_declaration_is_noticed(is_new: bool, lake: Lake, topic_with: TopicWith) -> None:
-    topic = topic_with('{"price": 1, "user": {"id": 1}}')
-    if not is_new:
-        lake.sink(topic)
-    assert "the field is named price" in lake.refusal(topic, "--types", "Price=double", status=2)
-    assert "the field is named user.id" in lake.refusal(
-        topic, "--types", "user.ID=string", status=2
-    )
-    assert "prize, which becomes a new column beside price" in lake.notes(
-        topic, "--types", "prize=double"
-    )
-    assert "new column" not in lake.notes(topic, "--types", f"{topic}:price=double,prize=double")
-    rows = lake.read()
-    assert (rows["price"].type, f"{topic}:price" in rows.schema.names) == (pa.float64(), False)
 
 
 @pytest.mark.soak_except(lake="delta")
@@ -503,42 +341,6 @@ def test_delta_has_its_new_types_without_the_property(
         [1, 1.5, None],
         [None, None, "of another program"],
     )
-
-
-@pytest.mark.soak_except(lake="delta")
-def test_a_declaration_converts_the_rows_or_changes_nothing(
-    lake: Lake, topic_with: TopicWith
-) -> None:
-    topic = topic_with(
-        json.dumps(
-            {
-                "price": "7.00",
-                "at": NOON_MS,
-                "user": {"id": 5, "name": "x"},
-                "any": {},
-                "word": "tea",
-            }
-        )
-    )
-    lake.sink(topic)
-    assert (
-        "the column word can't become long, because of a row in the table: 'tea'"
-        in lake.refusal(topic, "--types", "price=double,word=long")
-    )
-    assert lake.column("price") == ["7.00"]
-    lake.sink(
-        topic,
-        "--types",
-        "price=decimal(9,2),at=timestamp(ms),user.id=string,any=map<long>,word=json",
-    )
-    wanted = {
-        "price": Decimal("7.00"),
-        "at": NOON,
-        "user": {"id": "5", "name": "x"},
-        "any": [],
-        "word": '"tea"',
-    }
-    assert lake.read().select(list(wanted)).to_pylist() == [wanted]
 
 
 @pytest.mark.soak_except(lake="iceberg")
@@ -697,41 +499,6 @@ def test_a_large_table_keeps_its_names_and_types_its_lists(
     ) == (1, 2, ["a"], [1])
 
 
-@pytest.mark.usefixtures("old_tables")
-def test_numbers_after_words_for_no_value_need_a_declaration(
-    lake: Lake, topic_with: TopicWith, admin: Admin
-) -> None:
-    first = {"price": "n/a", "at": {"sizes": ["", "NULL"]}, "code": "n/a", "name": "NA"}
-    topic = topic_with(json.dumps(first), '{"code": "007"}')
-    lake.sink(topic)
-    later = [
-        {"price": 9, "at": {"sizes": [2**64 + 1]}, "code": 8, "name": 1},
-        {"price": 10.5, "name": "Peru"},
-        {"price": "n/a"},
-    ]
-    admin.produce(topic, map(json.dumps, later))
-    assert "--types price=double" in lake.refusal(topic)
-    assert "at.sizes[] is a number" in lake.refusal(topic, "--types", "price=string")
-    assert lake.column("price") == ["n/a", None]
-    lake.sink(topic, "--types", "price=double,at.sizes[]=decimal(38,0)")
-    assert lake.column("price") == [None, None, 9, 10.5, None]
-    assert lake.column("at")[:3] == [{"sizes": [None, None]}, None, {"sizes": [2**64 + 1]}]
-    assert lake.column("code") == ["n/a", "007", "8", None, None]
-    assert lake.column("name") == ["NA", None, "1", "Peru", None]
-
-
-@pytest.mark.soak_except(lake="delta")
-@pytest.mark.parametrize("options", [(), ("--upsert",)])
-def test_text_in_a_later_chunk_keeps_a_new_column_text(
-    lake: Lake, topic_with: TopicWith, admin: Admin, options: tuple[str, ...]
-) -> None:
-    codes = ["NA", 1, *["NA"] * ROWS_MAX, "PE", "CL", "AR"]
-    topic = topic_with()
-    admin.produce(topic, [Record({"code": code}, key=str(n)) for n, code in enumerate(codes)])
-    lake.sink(topic, *options)
-    assert lake.column("code") == list(map(str, codes))
-
-
 @pytest.mark.parametrize("declared", ["cost", "price"])
 @pytest.mark.soak_except(lake="iceberg")
 def test_a_declared_column_keeps_its_name_with_a_warning(
@@ -803,22 +570,6 @@ def test_a_table_is_partitioned_by_day_and_by_a_column(
         topic, "--partition-by", "day", status=2
     )
     assert "is partitioned by city" in lake.refusal(topic, "--types", "city=json")
-
-
-@pytest.mark.soak_except(lake="delta")
-def test_no_type_is_advised_that_a_partition_refuses(
-    lake: Lake, topic_with: TopicWith, admin: Admin
-) -> None:
-    topic = topic_with(*numbered(1))
-    lake.sink(topic, "--partition-by", "n")
-    admin.produce(topic, numbered("2", "three"))
-    refusal = lake.refusal(topic)
-    assert f"partitioned by n, so only {NEW_TABLE} with --types n=string" in refusal
-    assert refusal.split()[-2:] == ["--types", "n=long"]
-    lake.sink(topic, "--types", "n=long")
-    (word,) = lake.errors.column("_error")
-    assert f"partitioned by n, so only {NEW_TABLE} with --types n=string would hold it" in word
-    assert lake.column() == [1, 2]
 
 
 def test_the_days_of_a_table_are_not_written_back(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import pairwise
 
@@ -12,7 +13,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.pipelines.tables.lake_partitions import parse_partitions
 from tests.pipelines.jobs.sink.in_memory import MemoryStore, MemoryTopic
 from tests.pipelines.tables.messy_streams import parsed, streams
@@ -230,3 +231,46 @@ def test_change_events_keep_no_bytes_and_lose_no_word():
     topic.sink(store, upserts=True)
     assert store.column() == ["1", "n/a", "12.50"]
     assert "_raw_value" not in store.schema().names
+
+
+def test_objects_after_lines_of_text_get_their_fields_and_keep_their_bytes():
+    store = filled(topic := MemoryTopic("test", "", '{"v": 1}', '{"_whole_value": "x"}', "again"))
+    topic.send(' {"v": "12B"}', '\n{\n  "v": 2\n}')
+    topic.sink(store)
+    whole = ["test", "", None, '{"_whole_value": "x"}', "again", None, None]
+    assert store.column("_whole_value") == whole
+    assert store.column() == [None, None, "1", None, None, "12B", "2"]
+    assert store.column("_raw_value")[2] == b'{"v": 1}'
+
+
+def test_a_declaration_converts_the_rows_or_changes_nothing():
+    first = {"price": "7.00", "at": 10**12, "user": {"id": 5, "x": 2.5}, "any": {}, "word": "tea"}
+    store = filled(topic := MemoryTopic(first))
+    with pytest.raises(ClientError, match=r"word can't become long, because of a row .*'tea'"):
+        topic.sink(store, "price=double,word=long")
+    for declaration in ("user=string", "user.x=string", "user=map<string>"):
+        with pytest.raises(ClientError, match="have lost their spelling"):
+            topic.sink(store, declaration)
+    assert store.column("price") == ["7.00"]
+    topic.sink(store, "price=decimal(9,2),at=timestamp(ms),user.id=string,any=map<long>,word=json")
+    wanted = {
+        "price": Decimal("7.00"),
+        "at": datetime.fromtimestamp(10**9, UTC),
+        "user": {"id": "5", "x": 2.5},
+        "any": [],
+        "word": '"tea"',
+    }
+    assert store.read().select(list(wanted)).to_pylist() == [wanted]
+
+
+@pytest.mark.parametrize("is_new", [True, False], ids="is_new={}".format)
+def test_a_misspelt_declaration_is_noticed(is_new):
+    topic = MemoryTopic({"price": 1, "user": {"id": 1}})
+    store = MemoryStore() if is_new else filled(topic)
+    for wrong, right in ("Price", "price"), ("user.ID", "user.id"):
+        with pytest.raises(InvalidArgument, match=f"the field is named {right}"):
+            topic.sink(store, f"{wrong}=double")
+    for _ in range(2):
+        topic.sink(store, "prize=double")
+    (warning,) = topic.warnings
+    assert "prize, which becomes a new column beside price" in warning

@@ -24,6 +24,7 @@ from .text import Unfit, texts_of, unsized
 
 def restore_bytes(store: PostgresStore, migration: Migration, columns: Sequence[Column]) -> None:
     """Write the JSON of their cells into the rows that have a value in one of these columns."""
+    _allow_updates(store)
     # JSON holds each value as it is.
     filled = ", ".join(quote(each.name) for each in columns if each.kind != JSONB)
     if not filled:
@@ -42,6 +43,16 @@ def restore_bytes(store: PostgresStore, migration: Migration, columns: Sequence[
         f"UPDATE {store.sql_name} t SET {RAW_VALUE} = convert_to(({record}), 'UTF8') "
         f"WHERE {RAW_VALUE} IS NULL AND num_nonnulls({filled}) > 0"
     )
+
+
+def _allow_updates(store: PostgresStore) -> None:
+    """A publication FOR ALL TABLES refuses to update a table that has no replica identity."""
+    query = (
+        "SELECT 1 FROM pg_class WHERE oid = to_regclass($1) AND relreplident = 'd' "
+        "AND pg_get_replica_identity_index(oid) IS NULL"
+    )
+    if store.database.run(query, store.sql_name):
+        store.database.run(f"ALTER TABLE {store.sql_name} REPLICA IDENTITY FULL")
 
 
 def decode_again(

@@ -22,6 +22,7 @@ from raftlog.pipelines.tables.client import TableClient
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.pipelines.jobs.capture.databases import Database
+from tests.pipelines.jobs.sink.sink_runs import MESSY_COLUMNS, MESSY_RUNS
 from tests.pipelines.tables.envelopes import change, tombstone
 
 from .targets import Target
@@ -34,17 +35,59 @@ long = pytest.mark.long
 def test_each_record_is_appended_once(target: Target, database: Database) -> None:
     database.run("CREATE PUBLICATION everything FOR ALL TABLES")
     target.sink('{"n": 1, "text": ""}', '{"n": 12345678901234567.25, "text": "a\\n\\\\.\\n"}', "{")
-    target.sink('{"n": 3, "more": {"a": 1}}', '{"n": "many"}', status=1)
+    target.sink('{"n": 3, "more": {"a": 1}}')
     assert database.run("SELECT n, text, more FROM orders ORDER BY _offset") == [
         (1, "", None),
         (Decimal("12345678901234567.25"), "a\n\\.\n", None),
         (3, None, {"a": 1}),
     ]
     assert database.run("SELECT _offset FROM orders_errors ORDER BY 1") == [(2,)]
-    target.sink(options="--types n=decimal(38,2)")
+    target.sink('{"n": "many"}', options="--types n=decimal(38,2)")
     assert database.run("SELECT _offset FROM orders_errors ORDER BY 1") == [(2,), (4,)]
     assert "repaired 1 bad record" in target.sink(options="--types n=json --repair")
     assert database.value("SELECT count(*) FROM orders") == 4
+
+
+@pytest.mark.parametrize("options", ["", "--upsert"])
+def test_a_table_follows_the_types_of_its_records(
+    target: Target, database: Database, options: str
+) -> None:
+    database.run("CREATE PUBLICATION everything FOR ALL TABLES")
+    first, *later = MESSY_RUNS
+    target.sink(*first, options=options)
+    database.run("CREATE VIEW recent AS SELECT * FROM orders")
+    for run in later:
+        target.sink(*run, options=options)
+    for name, cells in MESSY_COLUMNS.items():
+        found = database.run(
+            f'SELECT "{name}"{"::text" * (name == "any")} FROM recent ORDER BY _offset'
+        )
+        assert [cell for (cell,) in found] == cells, name
+    target.sink(options=f"{options} --types code=json,sale=json")
+    assert database.run("SELECT code, sale, _raw_value IS NULL FROM orders ORDER BY _offset") == [
+        (49, "", True),
+        ("NA", "n/a", False),
+        (7, 5, True),
+        ("DE", 2.5, False),
+    ]
+
+
+@long
+def test_a_table_of_the_user_keeps_bytes_only_if_it_has_the_column(
+    target: Target, database: Database
+) -> None:
+    database.run("CREATE TABLE orders (n bigint)")
+    target.sink('{"n": 1}', '{"n": "n/a"}')
+    advice = target.sink('{"n": 2.5}', '{"n": "x"}', status=1)
+    assert "--types n=string" in advice
+    target.sink(options="--types n=string")
+    assert database.run("SELECT n FROM orders ORDER BY _offset") == [
+        ("1",),
+        (None,),
+        ("2.5",),
+        ("x",),
+    ]
+    assert not database.run("SELECT 1 FROM pg_attribute WHERE attname = '_raw_value'")
 
 
 @long
