@@ -430,7 +430,7 @@ class Survey:
     def watched(self, kind: Type) -> list[Place]:
         """Return the fields in which a value may change the columns, although it fits its own.
 
-        These are text and JSON that a query converts or compares, and objects that have always been empty.
+        These are text and JSON that a query converts or compares, and objects without fields.
         """
         fields = self.field().type
         traced = self.traced(kind)

@@ -10,10 +10,10 @@ import pyarrow as pa
 
 from raftlog.clients.records.formats.values import NOT_FINITE_NAMES, is_null_word
 
-from ..formats.misfits import null_word_reason
-from ..formats.null_words import has_null_words
 from ..formats.rule import type_for
 from ..formats.summary import Summary
+from ..formats.misfits import null_word_reason
+from ..formats.null_words import has_null_words
 from ..formats.types import UNKNOWN, is_number
 from .arrow_rows import arrow_type
 from .change import PLAIN, Change, Form
@@ -39,11 +39,7 @@ class UndecidedColumns:
             guess = self._guesses[column.field]
             if all(each.op == PLAIN and column.field in each.form.guessed for each in having):
                 guess.add([each.row.get(column.field) for each in having])
-                if (
-                    guess.has_gaps(())
-                    or is_number(type_for(Summary.of(values)))
-                    or guess.type() == UNKNOWN
-                ):
+                if guess.has_gaps(()) or is_number(guess.type()) or guess.type() == UNKNOWN:
                     continue
             self.texts.add(column.field)
 
@@ -96,7 +92,7 @@ def _kind_beside_gaps(changes: Sequence[Change], field: str) -> str:
     values = [change.row.get(field) for change in changes]
     if {type(each) for each in values if each is not None and not _is_gap(each)} == {bool}:
         return "boolean"
-    return BIGINT if is_number(guess.type()) else TEXT
+    return BIGINT if is_number(type_for(Summary.of(values))) else TEXT
 
 
 @lru_cache(1024)  # Rows with the same fields share one form.

@@ -201,9 +201,8 @@ def csv_views(
 
         rows = database.sql(copy.query)
         query, doubts = dates_of(database, file, copy.query, copy.with_types, words, own_uses)
-        fractions = sorted(
-            copy.number_columns - copy.word_columns - {*columns_of_type(rows, "BIGINT")}
-        )
+        numbers = copy.number_columns - copy.word_columns
+        fractions = sorted(numbers.difference(columns_of_type(rows, "BIGINT")))
         if fractions and NUMBER_OPTIONS.isdisjoint(file.options):
             texts = database.sql(copy.with_types(dict.fromkeys(fractions, "varchar")))
             doubts += ambiguous_numbers(texts, fractions, file, copy.separator)

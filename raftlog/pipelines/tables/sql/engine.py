@@ -93,9 +93,9 @@ NO_COLUMN: Final = re.compile(
     r"|Could not find key|Column .* (not found|does not exist)|No matching columns"
     r"|Cannot extract field)"
 )
-NEEDS_TEXT: Final = re.compile(
-    r"(Binder Error: No function matches|Conversion Error: Could not convert string)"
-    r".*(BIGINT|INT64|DOUBLE|DECIMAL|BOOL)"
+WRONG_TYPE: Final = re.compile(
+    r"Binder Error: (No function matches|Cannot (compare|mix))"
+    r"|Conversion Error: Could not convert string"
 )
 NO_EXTENSION: Final = re.compile(r"(.* exists in the \w+ extension)\.\n")
 
@@ -533,9 +533,9 @@ class Scans(Events):
             if OVERFLOW.search(reason):
                 self._misfits = []  # Their count is incomplete, and the next attempt has its own.
                 raise Overflow(reason, self.operands.most_extreme(reason)) from None
-            may_be_late = NEEDS_TEXT.match(reason) or NO_COLUMN.match(reason)
+            may_be_late = WRONG_TYPE.match(reason) or NO_COLUMN.match(reason)
             if self.is_guessing and self._late.may_restart and may_be_late:
-                # The sample may have missed the text or the field. A last attempt checks all
+                # The sample may have missed a type or the field. A last attempt checks all
                 # records first.
                 self._misfits = []
                 self._late.forbid_restarts()
