@@ -1,0 +1,195 @@
+"""A value means the same to every reader, whatever came before it. No test here has a cluster."""
+
+from __future__ import annotations
+
+import json
+from decimal import Decimal
+
+import pyarrow as pa
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from raftlog import ClientError
+from raftlog.base.text.exact_json import loads
+from raftlog.pipelines.tables.formats.rule import Change, Field, Source, decide, type_for
+from raftlog.pipelines.tables.formats.summary import Summary
+from raftlog.pipelines.tables.formats.types import JSON, UNKNOWN
+from tests.pipelines.tables import messy_streams as messy
+from tests.pipelines.tables.messy_streams import exact_sum, number_of, parsed, streams
+from tests.pipelines.tables.readers import Readers
+
+PRICES = ['{"v": 10}', '{"v": 20}', '{"v": "12.50"}', '{"v": 30}', '{"v": "100"}']
+FLAT = streams(is_nested=False) | streams(kinds=messy.NUMBER_KINDS, is_nested=False)
+SIZES = st.integers(1, 4)
+
+
+def summary_of(records):
+    return Summary.of(list(map(loads, records)))
+
+
+@given(streams(), streams(), streams())
+def test_summaries_merge_like_sets(first, second, third):
+    a, b, c = map(summary_of, (first, second, third))
+    assert a | b == b | a == summary_of(first + second)
+    assert (a | b) | c == a | (b | c)
+    assert a | a == a == Summary.from_json(json.loads(json.dumps(a.to_json())))
+
+
+def test_a_summary_of_a_later_version_is_refused():
+    with pytest.raises(ValueError, match="unknown version"):
+        Summary.from_json({"version": 2})
+
+
+@pytest.mark.parametrize(
+    ("values", "kind"),
+    [
+        ("null", UNKNOWN),
+        ('true, "n/a"', pa.bool_()),
+        ('1, "2", ""', pa.int64()),
+        ('1, "12.50"', pa.float64()),
+        ('1, "NaN"', pa.float64()),
+        ("1, 1.0", pa.float64()),
+        ("9223372036854775808", pa.decimal128(38, 0)),
+        ("9007199254740993, 1.5", pa.decimal128(38, 1)),
+        ("1e400", pa.string()),
+        ('"9", "10", "n/a"', pa.string()),
+        ('101, 102, "12B"', pa.string()),
+        ('5, "007"', pa.string()),
+        ("true, 1", pa.string()),
+        ('{"a": null}, {"a": 1}, {}', pa.struct({"a": pa.int64()})),
+        ("[], [1], [2.5]", pa.list_(pa.float64())),
+        ('{"a": 1}, "open"', JSON),
+        (", ".join(f'{{"k{n}": 1}}' for n in range(201)), JSON),
+    ],
+    ids=lambda each: str(each)[:30],
+)
+def test_the_table_of_the_manual(values, kind):
+    records = [{"v": value} for value in loads(f"[{values}]")]
+    assert type_for(Summary.of(records))["v"].type == kind
+
+
+def test_a_decision_keeps_widens_or_stops():
+    field = Field(pa.struct({"id": pa.int64()}), declared=frozenset({("id",)}))
+    field = decide(field, summary_of(['{"id": "x", "v": 1}'])).field
+    assert (field.source(("id",)), field.source(("v",))) == (Source.DECLARED, Source.GUESSED)
+    assert decide(field, summary_of(['{"v": "2"}']))[1:] == ((), ())
+
+    word = summary_of(['{"v": "12B"}'])
+    change = Change(("v",), pa.int64(), pa.string())
+    assert decide(field, word)[1:] == ((change,), ())
+    stop = decide(field, word, allows=lambda _: False)
+    assert (stop.field.type, *stop[1:]) == (field.type, (), (change,))
+
+
+def plain(value, kind):
+    """Return a cell as `parsed` would, without its null fields."""
+    if value is None:
+        return None
+    if kind == JSON:
+        return without_nulls(parsed(value))
+    if pa.types.is_struct(kind):
+        return without_nulls({each.name: plain(value[each.name], each.type) for each in kind})
+    if pa.types.is_list(kind):
+        return [plain(each, kind.value_type) for each in value]
+    return Decimal(repr(value)) if type(value) is float else value
+
+
+def without_nulls(value):
+    if type(value) is dict:
+        return {name: without_nulls(each) for name, each in value.items() if each is not None}
+    return list(map(without_nulls, value)) if type(value) is list else value
+
+
+def rows_of(table):
+    kind = pa.struct(each for each in table.schema if each.name in ("v", "w"))
+    return [plain(row, kind) for row in table.select(kind.names).to_pylist()]
+
+
+@given(streams(), SIZES, SIZES, st.randoms())
+@example(PRICES, 1, 1, None)
+def test_every_reader_gives_the_same_values(tmp_path_factory, records, chunk_rows, sample, random):
+    whole = Readers(*records).read()
+    expected = rows_of(whole)
+    assert whole["_error"].null_count == len(records)
+    for record, row, kept in zip(records, expected, whole["_raw_value"].to_pylist(), strict=True):
+        assert kept == record.encode() if kept else row == without_nulls(parsed(record))
+
+    order = list(range(len(records)))
+    if random:
+        random.shuffle(order)
+    topic = Readers(*(records[index] for index in order), chunk_rows=chunk_rows)
+    path = tmp_path_factory.mktemp("export") / "t.parquet"
+    for table in (
+        topic.read(sample=sample),
+        topic.sql("from t", sample=sample),
+        topic.exported(path, sample=sample),
+    ):
+        assert rows_of(table) == [expected[index] for index in order]
+        assert table["_error"].null_count == len(records)
+
+
+def numbers_and_words(records):
+    numbers = []
+    words = {}
+    for offset, record in enumerate(records):
+        try:
+            numbers.append(number_of(parsed(record)["v"]))
+        except ValueError as error:
+            words[offset] = str(error).lower()
+    return [each for each in numbers if each is not None], words
+
+
+def assert_close(found, expected, *, largest):
+    """A double is exact up to its own digits, and every other type is exact."""
+    if type(found) is float:
+        assert abs(Decimal(found) - expected) <= largest * Decimal("1e-14")
+    else:
+        assert Decimal(found) == expected
+
+
+@given(FLAT, SIZES, SIZES)
+@example(PRICES, 1, 2)
+@example([*PRICES[:2], '{"v": "free"}', *PRICES[2:]], 1, 2)
+def test_sql_computes_as_python_does(records, chunk_rows, sample):
+    topic = Readers(*records, chunk_rows=chunk_rows)
+    numbers, words = numbers_and_words(records)
+    if not numbers:
+        return
+    text = "select sum(v), min(v + 0), count(v + 0) from t"
+    if words or Decimal("1e400") in numbers:
+        with pytest.raises(ClientError, match="is no number") as failure:
+            topic.sql(text, sample=sample)
+        quoted = str(failure.value).split('"')[1].lower()
+        assert quoted in [*words.values(), "1e+400", "1e400"]
+        return
+    total, least, count = (each[0].as_py() for each in topic.sql(text, sample=sample).columns)
+    largest = max(map(abs, numbers))
+    assert_close(total, exact_sum(numbers), largest=largest)
+    assert_close(least, min(numbers), largest=largest)
+    assert_close(*topic.column("select max(v) from t", sample=sample), max(numbers), largest=largest)
+    assert count == len(numbers)
+
+
+@settings(max_examples=settings().max_examples // 2)
+@given(streams(kinds=[*messy.NUMBER_KINDS, messy.words], is_nested=False), SIZES, SIZES)
+@example(PRICES, 1, 1)
+def test_a_continuous_query_computes_as_python_does(records, chunk_rows, first_count):
+    records = ['{"v": 1}', *records]
+    numbers, words = numbers_and_words(records)
+    if max(map(abs, numbers)) > 10**15 and any("3.14159" in each for each in records):
+        return  # No type has that many digits, so the query stops.
+    topic = Readers(*records, chunk_rows=chunk_rows)
+    rows, failures = topic.followed("select sum(v), count(v + 0) from t", first_count=first_count)
+    assert failures.keys() == words.keys()
+    assert all(words[offset] in reason.lower() for offset, reason in failures.items())
+    assert_close(rows[0][0].as_py(), exact_sum(numbers), largest=max(map(abs, numbers)))
+    assert rows[1][0].as_py() == len(numbers)
+
+
+@settings(max_examples=settings().max_examples // 2)
+@given(streams(), SIZES, SIZES)
+def test_a_continuous_query_that_computes_nothing_sets_no_record_aside(records, chunk_rows, first):
+    topic = Readers(*records, chunk_rows=chunk_rows)
+    rows, failures = topic.followed("select v from t", first_count=first)
+    assert (len(rows), failures) == (len(records), {})
