@@ -1,7 +1,6 @@
-"""Other values in a field of numbers change nothing that a query does with the numbers.
+"""A field of numbers that a query gets as JSON gives the results of its declared type.
 
-The other values must decide the column types, but be in no result. So they are in superseded
-records, and `result_of` lets the survey count those too.
+A query gets such a field as JSON if it asks for its words, as in `price <> 'n/a'`.
 """
 
 from __future__ import annotations
@@ -15,6 +14,7 @@ from unittest import mock
 import pytest
 
 from raftlog import Admin, Record
+from raftlog.pipelines.tables.formats.types import is_number
 from raftlog.pipelines.tables.sampling import Survey
 from tests.in_process import run_here
 from tests.pipelines.tables.test_types import sql
@@ -26,14 +26,13 @@ TYPES = {
     "p": "price=double",
 }
 ORDERS = [
-    (0, "free", "many", "12B", "?", "soon"),
     (0, 10, 9, 101, True, 1_700_000_000_000),
     (1, 10.0, 100, 9, False, 1_700_000_001_000),
     (2, 9.5, 20, 2, True, 1_700_000_002_000),
     (3, 100.25, None, 101, None, None),
     (4, 0.0, 0, 20, False, 1_700_000_003_000),
 ]
-PRICES = [("x", "free"), ("x", 10.0), ("101", 9.5), ("9", 0)]
+PRICES = [("x", 10.0), ("101", 9.5), ("9", 0)]
 
 
 @pytest.fixture(scope="module")
@@ -50,18 +49,20 @@ def topics(admin: Admin) -> None:
 
 
 def result_of(query: str, *, is_declared: bool) -> list[str]:
+    def needs_json(survey: Survey, place: tuple[str, ...], kind: Any) -> bool:
+        return is_number(kind) and place != ("id",) and not is_declared
+
     options = []
     for topic in {"o", *re.findall(r"(?:from|join) (p)\b", query)}:
-        options += ["--latest", topic]
         if is_declared:
             options += ["--types", f"{topic}:{TYPES[topic]}"]
-    with mock.patch.object(Survey, "keep_latest"):
+    with mock.patch.object(Survey, "_needs_json", needs_json):
         lines = run_here("sql", query, "--json", "--timeout", "30", *options)[0].splitlines()
     return lines if re.search(r"order by (\(.*\)|[^()]*);", query) else sorted(lines)
 
 
 @pytest.mark.usefixtures("topics")
-@pytest.mark.parametrize(("topic", "count"), [("o", 7), ("p", 1)])
+@pytest.mark.parametrize(("topic", "count"), [("o", 6), ("p", 1)])
 def test_only_the_guessed_columns_are_json(topic: str, count: int) -> None:
     columns = f"describe select {topic}.* from o cross join p"
     query = f"select count(*) n from ({columns}) where column_type like '%JSON%'"

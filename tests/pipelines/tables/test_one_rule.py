@@ -167,7 +167,9 @@ def test_sql_computes_as_python_does(records, chunk_rows, sample):
     largest = max(map(abs, numbers))
     assert_close(total, exact_sum(numbers), largest=largest)
     assert_close(least, min(numbers), largest=largest)
-    assert_close(*topic.column("select max(v) from t", sample=sample), max(numbers), largest=largest)
+    assert_close(
+        *topic.column("select max(v) from t", sample=sample), max(numbers), largest=largest
+    )
     assert count == len(numbers)
 
 

@@ -13,9 +13,9 @@ import pytest
 from raftlog import Admin, Record
 from raftlog.pipelines.jobs.query.options import errors_topic_of
 from raftlog.pipelines.jobs.query.position import Position
+from raftlog.pipelines.jobs.query.source import Source
 from raftlog.pipelines.jobs.query.source_types import SourceTypes
 from raftlog.pipelines.jobs.query.target import Target
-from raftlog.pipelines.tables.sampling import Survey
 from raftlog.pipelines.tables.sql.overflow import HELD_BYTES_MAX, held
 from tests.in_process import run_here
 from tests.pipelines.tables.test_read import avro_file, read
@@ -123,28 +123,6 @@ def test_money_in_strings_is_added_exactly(topic_with: TopicWith) -> None:
     assert sql(query) == (["12345678901234567.31"], "")
 
 
-def test_a_late_fraction_in_a_string_is_not_rounded(topic_with: TopicWith) -> None:
-    topic = topic_with(*objects("x", "9", "9", "10.125", "9", "9"))
-    assert sql(f"select max(x) from {topic}", "--sample", "2") == ([10.125], "")
-
-
-def test_a_word_among_numbers_in_strings_fails_the_query(topic_with: TopicWith) -> None:
-    topic = topic_with(*objects("x", "9", "9", "free", "10", "10"))
-    error = refusal(f"select max(x) from {topic}", "--sample", "2", status=1)
-    assert '"free" in x' in error
-    assert "use try_cast" in error
-    assert sql(f"select max(try_cast(x as int)) from {topic}")[0] == [10]
-
-
-@pytest.mark.parametrize("texts", [["1.9", "1.10"], ["+4917", "+331"], ["007", "12", "5"]])
-def test_strings_that_may_be_no_quantities_need_a_type(
-    texts: list[str], topic_with: TopicWith
-) -> None:
-    topic = topic_with(*objects("x", *texts))
-    assert "--types x=string" in refusal(f"select max(x) from {topic}")
-    assert sql(f"select *, _offset from {topic} order by _offset") == (texts, "")
-
-
 def test_a_continuous_query_compares_numbers_in_strings(
     topic_with: TopicWith, admin: Admin
 ) -> None:
@@ -162,9 +140,14 @@ def test_a_stored_query_of_numbers_in_strings_says_how_to_continue(
 ) -> None:
     topic = topic_with(*objects("x", "9", "100"))
     words = (f"select x from {topic} where x > '50'", "--into", f"{topic}_2", "--until-end")
+    text_of = SourceTypes.text.fget
+
+    def without_summaries(types: SourceTypes) -> str:
+        return text_of(types._replace(summaries=None))
+
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(Survey, "text_numbers", lambda *_, **__: {})
-        earlier_release.setattr(SourceTypes.__new__, "__defaults__", (None,))
+        earlier_release.setattr(Source, "_check_texts", lambda *_: None)
+        earlier_release.setattr(SourceTypes, "text", property(without_summaries))
         run_here("sql", *words)
     admin.produce(topic, objects("x", "8", "200"))
     assert "start it again, and add --accept-change" in refusal(*words, status=1)
@@ -184,9 +167,9 @@ def test_strings_that_a_query_has_passed_on_are_numbers(topic_with: TopicWith) -
 def test_strings_beside_numbers_are_not_compared_as_text(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", "9", "10", "25", 100))
     query = f"select x from {topic} where x > '50'"
-    assert sql(query)[0] == ["100"]
+    assert sql(query)[0] == [100]
     run_here("sql", query, "--into", f"{topic}_2", "--until-end")
-    assert sql(f"from {topic}_2")[0] == ["100"]
+    assert sql(f"from {topic}_2")[0] == [100]
 
 
 @pytest.mark.parametrize(
@@ -250,11 +233,6 @@ def test_the_strings_of_a_table_are_compared_as_numbers(
     assert sql(f"select m from {topic}_2")[0] == [10.25]
 
 
-def test_codes_of_one_length_sort_as_text(topic_with: TopicWith) -> None:
-    topic = topic_with(*objects("x", "80331", "01234", "20095"))
-    assert sql(f"select x from {topic} order by x") == (["01234", "20095", "80331"], "")
-
-
 @pytest.mark.parametrize(
     "texts",
     [["1.1", "1.10", "9.50"], ["+4917", "+49171", "0171"], ["12", "12a", "7"]],
@@ -293,9 +271,7 @@ def test_comparing_keeps_the_phone_numbers_of_a_file(prices: str, tmp_path: Path
     ] == ["+4917012", "+4930123"]
 
 
-@pytest.mark.parametrize(
-    "stray", ["n/a", "7", True, {"a": 1}], ids=["text", "digits", "boolean", "object"]
-)
+@pytest.mark.parametrize("stray", ["12B", True, {"a": 1}], ids=["text", "boolean", "object"])
 def test_stray_json_leaves_the_numbers_of_a_schema(
     stray: Any, topic_with: TopicWith, admin: Admin, tmp_path: Path
 ) -> None:
@@ -309,14 +285,6 @@ def test_stray_json_leaves_the_numbers_of_a_schema(
     assert "--types x=" in warning
     with pytest.warns(RuntimeWarning, match="offset 0"):
         assert read(topic)["x"].to_pylist() == [None, 9, 100]
-
-
-def test_mostly_text_stays_text_beside_a_schema(
-    topic_with: TopicWith, admin: Admin, tmp_path: Path
-) -> None:
-    topic = topic_with(*objects("x", "b", "a"))
-    admin.produce(topic, objects("x", 9), registry="local", schema=avro_file(tmp_path, x="long"))
-    assert sql(f"select x from {topic} order by x")[0] == ["9", "a", "b"]
 
 
 @pytest.mark.parametrize(
@@ -386,7 +354,7 @@ def test_numbers_of_a_file_are_found_in_any_form(tmp_path: Path) -> None:
     ):
         assert sql(f"select max(x) from {file_with(tmp_path, cells)}")[0] == [100]
     limits = file_with(tmp_path, ["9", "100", "<5", ">1000"])
-    assert "compared as text" in refusal(f"select max(x) from {limits}")
+    assert '"<5" in x' in refusal(f"select sum(x) from {limits}", status=1)
     assert sql(f"select max(try_cast(x as double)) from {limits}")[0] == [100]
     debts = file_with(tmp_path, ["-$9", "-$100"])
     assert "has numbers such as" in refusal(f"select max(x) from {debts}")

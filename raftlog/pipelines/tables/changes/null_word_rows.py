@@ -10,10 +10,10 @@ import pyarrow as pa
 
 from raftlog.clients.records.formats.values import NOT_FINITE_NAMES, is_null_word
 
-from ..formats.rule import type_for
-from ..formats.summary import Summary
 from ..formats.misfits import null_word_reason
 from ..formats.null_words import has_null_words
+from ..formats.rule import type_for
+from ..formats.summary import Summary
 from ..formats.types import UNKNOWN, is_number
 from .arrow_rows import arrow_type
 from .change import PLAIN, Change, Form
