@@ -66,7 +66,7 @@ def test_a_word_fails_no_use_that_needs_no_number(query):
         "room > 10",
         "sqrt(door.room)",
         "list_sum(items)",
-        "avg(columns('m'))",
+        "avg(columns('room'))",
     ],
 )
 def test_a_word_fails_each_computation_and_the_advice_works(use):
