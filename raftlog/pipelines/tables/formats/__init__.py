@@ -8,7 +8,6 @@ shapes.py            a `Shape` is a schema's type with the function that convert
 places.py            finds a field by its place, which is the path of names that leads to it
 simple_values.py     parses numbers and times
 respelling.py        rewrites the values that a column holds in another form, such as "12.50"
-null_words.py        makes words such as `n/a` null among numbers
 casts.py             converts numbers and times between two versions of a schema
 nested_casts.py      casts nested arrays that may contain the type null
 evolution.py         the names, defaults and types that later versions give to earlier records
