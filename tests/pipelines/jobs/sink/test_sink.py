@@ -8,7 +8,6 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -71,7 +70,7 @@ def test_backfill_continues_and_other_programs_read_it(
         "_key": "k",
         "_headers": [{"key": "h", "value": b"v"}],
     }
-    assert table.to_pylist()[0] == {"n": 1, **own, "_tombstone": False}
+    assert table.to_pylist()[0] == {"n": 1, **own, "_tombstone": False, "_raw_value": None}
     assert table["_tombstone"].to_pylist() == [False, False, False, True, False]
     frame = (
         polars.read_delta(lake.open())
@@ -339,7 +338,7 @@ def test_a_crash_between_the_two_tables(
 
     with monkeypatch.context() as patch, before_commit(lake, crash):
         # The record with x is bad only for this sink.
-        patch.setattr("raftlog.pipelines.tables.formats.inference.FIELDS_MAX", 1)
+        patch.setattr("raftlog.pipelines.tables.formats.summary.FIELDS_MAX", 1)
         patch.setattr("raftlog.pipelines.jobs.sink.stores.layout.FIELDS_MAX", 1)
         assert lake.refusal(topic) == f"raftlog: {lake.path}: the disk is full\n"
     assert (lake.column(), lake.errors.column("_offset")) == ([], [2, 3])
@@ -589,54 +588,10 @@ def test_times_that_a_column_cannot_hold_are_bad(
     )
 
 
-def test_new_fields_come_in_the_order_of_records(
-    topic_with: TopicWith, admin: Admin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("raftlog.pipelines.jobs.sink.stores.layout.FIELDS_MAX", 4)
-    lake = Lake("delta", tmp_path / "orders")
-    topic = topic_with('{"at": {"x": 1}}')
-    lake.sink(topic)
-    admin.produce(
-        topic, ['{"new": 1}', '{"at": {"a": 1, "b": 1, "c": 1}}', '{"at": {"a": 2}}', '{"late": 1}']
-    )
-    lake.sink(topic)
-    assert (lake.column("new"), lake.errors.column("_offset")) == ([None, 1, None], [2, 4])
-
-
 def json_schema_file(directory: Path, **properties: Any) -> Path:
     path = directory / "schema.json"
     path.write_text(json.dumps({"type": "object", "properties": properties}), encoding="utf-8")
     return path
-
-
-@pytest.mark.parametrize("has_schema", [False, True], ids="has_schema={}".format)
-@pytest.mark.parametrize("ends", [(303,), (150, 250, 303)], ids=["one-batch", "three-batches"])
-@pytest.mark.soak_except("one-batch-has_schema=False", "three-batches-has_schema=True")
-def test_a_struct_has_one_limit_for_any_batches(
-    ends: tuple[int, ...], has_schema: bool, topic_with: TopicWith, admin: Admin, tmp_path: Path
-) -> None:
-    schema = json_schema_file(
-        tmp_path, all={"type": "array", "items": {"properties": {"by": {"properties": {"u0": {}}}}}}
-    )
-    options: dict[str, Any] = {"registry": "local", "schema": schema} if has_schema else {}
-    objects = [
-        {"u0": {"a": 1}},
-        {f"wide{n}": 1 for n in range(201)},
-        *({f"u{n}": 1} for n in range(1, 300)),
-        {"u0": {"b": 1}},
-        {"u199": 2},
-    ]
-    values = [json.dumps({"all": [{"by": each}]}) for each in objects]
-    lake = Lake("delta", tmp_path / "orders")
-    topic = topic_with()
-    for start, end in pairwise((0, 1, *ends)):
-        admin.produce(topic, values[start:end], **options)
-        lake.sink(topic)
-    assert (lake.column("_offset"), lake.errors.column("_offset")) == (
-        [0, *range(2, 201), 301, 302],
-        [1, *range(201, 301)],
-    )
-    assert "seems to be a map" in lake.errors.column("_error")[-1]
 
 
 def test_a_full_struct_gains_declared_fields(

@@ -274,3 +274,25 @@ def test_a_misspelt_declaration_is_noticed(is_new):
         topic.sink(store, "prize=double")
     (warning,) = topic.warnings
     assert "prize, which becomes a new column beside price" in warning
+
+
+@pytest.mark.parametrize("ends", [(303,), (150, 250, 303)], ids=["one run", "three runs"])
+@pytest.mark.parametrize("types", [(), ("v.u0.a=long",)], ids=["guessed", "declared"])
+def test_too_many_names_make_json_unless_the_object_must_stay(ends, types):
+    objects = [
+        {"u0": {"a": 1}},
+        {f"wide{n}": 1 for n in range(201)},
+        *({f"u{n}": 1} for n in range(1, 300)),
+        {"u0": {"b": 1}},
+        {"u199": 2},
+    ]
+    topic = MemoryTopic()
+    store = MemoryStore()
+    for start, end in pairwise((0, 1, *ends)):
+        topic.send(*({"v": each} for each in objects[start:end]))
+        topic.sink(store, *types)
+    bad = store.for_errors().column("_offset")
+    if types:
+        assert bad == [1, *range(201, 301)]
+    else:
+        assert (list(map(json.loads, store.column())), bad) == (objects, [])

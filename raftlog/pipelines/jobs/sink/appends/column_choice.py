@@ -25,7 +25,7 @@ from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
 from raftlog.pipelines.tables.formats.places import simple_types, type_at, values_at
 from raftlog.pipelines.tables.formats.rule import Change, Source
 from raftlog.pipelines.tables.formats.summary import Summary
-from raftlog.pipelines.tables.formats.types import UNKNOWN, VALUE, is_number
+from raftlog.pipelines.tables.formats.types import NESTED_FIELDS_MAX, UNKNOWN, VALUE, is_number
 
 from ..advice import (
     NEW_TABLE,
@@ -165,11 +165,17 @@ class ColumnChoice:
         layout = self._reader.layout
         for change in growth.refused:
             odd = [each for at, each in values.items() if at[: len(change.place)] == change.place]
-            if odd and layout.values.field.source(change.place) == Source.GUESSED:
+            is_nested = types.is_nested(change.old)
+            if odd and layout.values.is_guessed(change.place):
                 # No declaration keeps only the shape of an object. Its parts must still widen.
-                is_nested = types.is_nested(change.old)
                 kept = None if is_nested else declaration_of(change.place, change.old)
                 raise wrong_guess(layout, self._reader.option, change, odd[0], as_before=kept)
+            has_room = types.is_struct(change.old) and change.old.num_fields < NESTED_FIELDS_MAX
+            if odd and has_room and len(raw) > 1:
+                # A record with too many names hides the new fields of the others.
+                self.fit(raw[: len(raw) // 2])
+                self.fit(raw[len(raw) // 2 :])
+                return
 
         causes: dict[str, str] = {}
         for place, value in values.items():
@@ -199,7 +205,7 @@ class ColumnChoice:
 
     def _has_summary(self, place: Place) -> bool:
         layout = self._reader.layout
-        return layout.keeps_bytes and layout.values.field.source(place) == Source.GUESSED
+        return layout.keeps_bytes and layout.values.is_guessed(place)
 
     def _needs_stored_numbers(self, misfit: Misfit) -> bool:
         """True for a number that needs a wider type, in a column that has no summary."""

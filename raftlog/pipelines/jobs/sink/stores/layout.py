@@ -14,7 +14,7 @@ import base64
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -28,9 +28,9 @@ from raftlog.clients.records.schemas.declared_types import Place as Place
 from raftlog.pipelines.tables.changes.layout import ChangeLayout
 from raftlog.pipelines.tables.columns import HEADERS, KEY
 from raftlog.pipelines.tables.declared import Declared
-from raftlog.pipelines.tables.formats.places import type_at, with_fallback, with_type_at
-from raftlog.pipelines.tables.formats.rule import Change, Field, decide
-from raftlog.pipelines.tables.formats.summary import Summary
+from raftlog.pipelines.tables.formats.places import parts_of, type_at, with_fallback, with_type_at
+from raftlog.pipelines.tables.formats.rule import Change, Field, Source, decide
+from raftlog.pipelines.tables.formats.summary import Form, Summary
 from raftlog.pipelines.tables.formats.types import (
     DECIMAL_DIGITS_MAX,
     FIELDS_MAX,
@@ -87,6 +87,11 @@ class Fields(NamedTuple):
         """True if earlier records have decided that these are not text or bytes."""
         return not self.is_whole and self._replace(summary=None) != Fields()
 
+    def is_guessed(self, place: Place, field: Field | None = None) -> bool:
+        """A declared part also declares that there is an object or a list around it."""
+        has_declared_part = any(each[: len(place)] == place for each in self.declared)
+        return (field or self.field).source(place) == Source.GUESSED and not has_declared_part
+
     def grown(
         self,
         survey: Survey,
@@ -113,9 +118,12 @@ class Fields(NamedTuple):
             schema=with_fallback(found.schema, known.schema),
             json_schema=with_fallback(found.json_schema, known.json_schema),
         )
-        decision = decide(
-            field, survey.summary, allows=lambda each: each.old == UNKNOWN or allows(each)
-        )
+
+        def may_change(change: Change) -> bool:
+            is_open = self.is_guessed(change.place, field) or change.place in stored
+            return change.old == UNKNOWN or (is_open and allows(change))
+
+        decision = decide(field, survey.summary, allows=may_change)
         kind = self.type
         for place, old, new in decision.widened:
             around = type_at(decision.field.type, place[:-1])
@@ -123,20 +131,26 @@ class Fields(NamedTuple):
                 kind = with_type_at(kind, place, _grown(UNKNOWN, new))
             elif len(place) > 1 and _grown(UNKNOWN, around) == JSON:  # No struct has such names.
                 change = Change(place[:-1], type_at(kind, place[:-1]), JSON)
-                kind = with_type_at(kind, change.place, JSON) if allows(change) else kind
+                kind = with_type_at(kind, change.place, JSON) if may_change(change) else kind
         needed = decision.field.type
         for change in decision.refused:  # Their columns may still hold the wider types of schemas.
             needed = with_type_at(needed, change.place, change.new)
 
         grown = self._replace(type=kind, has_schemas=self.has_schemas or survey.has_schemas)
         grown = grown._with_new_fields(needed, survey.declared(), joins_names=joins_names)
+        # A struct that must stay one forgets the records with too many names. They are bad.
+        summary = decision.field.summary
+        refused = list(decision.refused)
+        for place in _irregular_structs(kind, summary):
+            summary = summary.with_at(place, known.summary.at(place))
+            refused.append(Change(place, type_at(kind, place), JSON))
         if self.summary is not None:
             grown = grown._replace(
-                summary=decision.field.summary,
+                summary=summary,
                 of_schemas=field.schema,
                 of_json_schemas=field.json_schema,
             )
-        return grown, list(decision.refused)
+        return grown, refused
 
     def _with_new_fields(self, found: Type, of_schemas: Type, *, joins_names: bool) -> Fields:
         old = fields_of(self.type)
@@ -377,6 +391,14 @@ def _without_unknown(kind: Type) -> Type:
     if types.is_map(kind):
         return pa.map_(kind.key_type, _without_unknown(kind.item_type))
     return pa.list_(_without_unknown(kind.value_type)) if types.is_list(kind) else kind
+
+
+def _irregular_structs(kind: Type, summary: Summary, place: Place = ()) -> Iterator[Place]:
+    if types.is_struct(kind) and Form.IRREGULAR in summary.forms:
+        yield place
+    for step, part in parts_of(kind).items():
+        if types.is_nested(part):
+            yield from _irregular_structs(part, summary.at((step,)), (*place, step))
 
 
 def _admitted(old: Type, new: Type, declared: Type, *, joins_names: bool) -> set[Place]:
