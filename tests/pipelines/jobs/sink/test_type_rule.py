@@ -278,6 +278,7 @@ def test_a_misspelt_declaration_is_noticed(is_new):
 
 @pytest.mark.parametrize("ends", [(303,), (150, 250, 303)], ids=["one run", "three runs"])
 @pytest.mark.parametrize("types", [(), ("v.u0.a=long",)], ids=["guessed", "declared"])
+@pytest.mark.soak_except("guessed-one run", "declared-three runs")
 def test_too_many_names_make_json_unless_the_object_must_stay(ends, types):
     objects = [
         {"u0": {"a": 1}},

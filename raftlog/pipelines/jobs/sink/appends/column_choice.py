@@ -7,7 +7,7 @@ changes of a schema only while the table is young. After that, the user must dec
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import chain
 from typing import Final, NamedTuple
@@ -170,8 +170,7 @@ class ColumnChoice:
                 # No declaration keeps only the shape of an object. Its parts must still widen.
                 kept = None if is_nested else declaration_of(change.place, change.old)
                 raise wrong_guess(layout, self._reader.option, change, odd[0], as_before=kept)
-            has_room = types.is_struct(change.old) and change.old.num_fields < NESTED_FIELDS_MAX
-            if odd and has_room and len(raw) > 1:
+            if odd and len(raw) > 1 and _may_gain_fields(change, values):
                 # A record with too many names hides the new fields of the others.
                 self.fit(raw[: len(raw) // 2])
                 self.fit(raw[len(raw) // 2 :])
@@ -314,3 +313,11 @@ class ColumnChoice:
             is_mixed = is_newly_mixed(old.summary.at(place), new.summary.at(place), kind)
             if is_mixed and not is_told and new.source(place) == Source.GUESSED:
                 self._warn(several_types(self._store.place, place))
+
+
+def _may_gain_fields(refused: Change, misfits: Iterable[Place]) -> bool:
+    """True for a struct that has room for more fields, or whose own objects need some."""
+    if not types.is_struct(refused.old):
+        return False
+    has_deeper = any(len(place) > len(refused.place) + 1 for place in misfits)
+    return has_deeper or refused.old.num_fields < NESTED_FIELDS_MAX
