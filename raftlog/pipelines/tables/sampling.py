@@ -252,21 +252,6 @@ class Survey:
             distinct = dict.fromkeys(headers[row] for row in rows)
             self._named = reduce(common_type, map(types_in, distinct), self._named)
 
-    def of_part(self, raw: pa.RecordBatch) -> Survey:
-        """Return the survey of some of these records, which are not text or bytes.
-
-        It keeps the answers of the registry.
-        """
-        part = Survey(self._topic, self._origin.part, self._find_registry)
-        part._origin = self._origin
-        part._found = self._found
-        part._versions = self._versions
-        part._has_asked = self._has_asked
-        part.is_structured = True
-        part.has_text_times = self.has_text_times
-        part.add(raw)
-        return part
-
     def _ask_registry(self, *, is_named: bool) -> None:
         """Load the versions of the subject. `is_named` means that a header names a schema."""
         if self._origin.codec is not None or (self._has_asked and not is_named):
