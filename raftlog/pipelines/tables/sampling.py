@@ -42,7 +42,7 @@ from .formats.places import (
     with_type_at,
 )
 from .formats.rule import Field, Source, decide, with_shapes
-from .formats.summary import NOTHING, NUMBERS, STRINGS, Form, Summary
+from .formats.summary import NOTHING, Form, Summary
 from .formats.times import TIME, Times
 from .formats.types import (
     JSON,
@@ -70,7 +70,7 @@ from .origin import (
 from .query_uses import name_in_query
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
 from .table import Cut, LatestOffsets, within
-from .text_numbers import TextNumber, needs_tracing, traits_of
+from .text_numbers import TextNumber, is_traced, traits_of
 from .typed_records import TYPES_HEADER, types_in
 
 if TYPE_CHECKING:
@@ -394,22 +394,17 @@ class Survey:
 
     def traced(self, kind: Type) -> dict[Place, Summary]:
         """Return the summaries of the fields that a query must convert for each of its uses."""
-        found = {}
-        for place, each in self._open_leaves(kind):
-            summary = self._summary_at(place)
-            has_scalars = each == JSON and bool(summary.forms & (NUMBERS | STRINGS))
-            if has_scalars or needs_tracing(place, summary, self._declared.uses):
-                found[place] = summary
-        return found
-
-    def text_numbers(
-        self, kind: Type, option: Callable[[str], str], *, is_open: bool = False
-    ) -> dict[Place, TextNumber]:
-        """Return how a query computes with the `traced` fields."""
-        at = partial(TextNumber.at, self._topic, option=option, is_open=is_open)
         return {
-            place: at(place, summary, is_json=type_at(kind, place) == JSON)
-            for place, summary in self.traced(kind).items()
+            place: summary
+            for place, each in self._open_leaves(kind)
+            if is_traced(place, each, summary := self._summary_at(place), self._declared.uses)
+        }
+
+    def text_numbers(self, kind: Type, option: Callable[[str], str]) -> dict[Place, TextNumber]:
+        """Return how a query computes with the `traced` fields."""
+        return {
+            at: TextNumber.at(self._topic, at, summary, option, is_json=type_at(kind, at) == JSON)
+            for at, summary in self.traced(kind).items()
         }
 
     def watched(self, kind: Type) -> list[Place]:

@@ -6,7 +6,7 @@ computes as that number, a word for no value is null, and any other word fails t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -17,17 +17,15 @@ from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.formats.values import NULL_WORDS, parsed
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 
-from .declared import Wanted
 from .formats.misfits import declaration_of
 from .formats.respelling import text_of_scalar
 from .formats.rule import AMONG_NUMBERS, number_type
 from .formats.simple_values import SPELLED_NUMBER
-from .formats.summary import NOTHING, NUMBERS, SPELLING_NUMBERS, Form, Summary
-from .formats.types import DECIMAL_DIGITS_MAX, JSON
+from .formats.summary import NUMBERS, SPELLING_NUMBERS, STRINGS, Form, Summary
+from .formats.types import DECIMAL_DIGITS_MAX, JSON, MIXED, Type
 from .query_uses import TableUses, name_in_query
 from .usual_types import UsualType
 
-OPEN_SCALE: Final = 9  # The least scale for a table that gets further rows.
 DOUBLE: Final = f"{SPELLED_NUMBER.pattern}|NaN|-?Infinity"
 
 
@@ -65,14 +63,12 @@ class TextNumber(UsualType):
         option: Callable[[str], str],
         *,
         is_json: bool = False,
-        is_open: bool = False,
     ) -> TextNumber:
-        """`is_open` leaves room for digits that the summary does not have."""
-        name, has_words, is_text = traits_of(summary, is_open=is_open)
+        name, has_words, is_text = traits_of(summary)
         return cls(
             name,
             is_json,
-            _pattern_of(name, is_open=is_open),
+            _pattern_of(name),
             has_words,
             is_text,
             problem=str(NumbersInText(topic, place, option)),
@@ -122,14 +118,14 @@ class TextNumber(UsualType):
         return self.is_computed or self.is_sorted
 
 
-def traits_of(summary: Summary, *, is_open: bool = False) -> tuple[str, bool, bool]:
+def traits_of(summary: Summary) -> tuple[str, bool, bool]:
     """Return all that a query takes from a summary: `name`, `has_words` and `is_text`."""
     forms = summary.forms
-    scale = max(summary.scale, OPEN_SCALE * is_open)
+    scale = summary.scale
     kind = number_type(summary)
     if forms & {Form.FRACTION, Form.NOT_FINITE} and kind in (None, pa.float64()):
         name = "double"
-    elif Form.INTEGER in forms and kind == pa.int64() and not is_open:
+    elif Form.INTEGER in forms and kind == pa.int64():
         name = "bigint"
     elif summary.whole_digits + scale > DECIMAL_DIGITS_MAX:
         name = "double"
@@ -139,36 +135,24 @@ def traits_of(summary: Summary, *, is_open: bool = False) -> tuple[str, bool, bo
     return name, has_words, not forms & NUMBERS and not forms <= AMONG_NUMBERS
 
 
-def _pattern_of(name: str, *, is_open: bool) -> str:
-    """Return the numbers that a cast would not round. Only a summary vouches for an exponent."""
+def _pattern_of(name: str) -> str:
+    """Return the numbers that a cast does not round. The summary vouches for an exponent."""
     if name == "double":
         return DOUBLE
     scale = int(name.partition(",")[2].rstrip(")") or 0)
     digits = f"[0-9]{{1,{scale}}}0*" if scale else "0+"
-    plain = rf"[0-9]+\.?|[0-9]*\.{digits}"
-    exponent = r"|([0-9]+\.?[0-9]*|\.[0-9]+)[eE][+-]?[0-9]{1,9}"
-    return rf" *[+-]?({plain}{'' if is_open else exponent}) *"
+    return rf" *[+-]?([0-9]+\.?|[0-9]*\.{digits}|([0-9]+\.?[0-9]*|\.[0-9]+)[eE][+-]?[0-9]{{1,9}}) *"
 
 
-def needs_tracing(place: Place, summary: Summary, uses: TableUses) -> bool:
-    """True if a query must convert a field of text. Strings may be ids, unless it compares them."""
-    is_compared = uses.may_compare(name_in_query(place))
-    return bool(summary.forms & (SPELLING_NUMBERS if is_compared else NUMBERS))
+def is_traced(place: Place, kind: Type, summary: Summary, uses: TableUses) -> bool:
+    """True if a query must convert a field for each of its uses.
 
-
-def text_numbers_of(
-    topic: str, rows: pa.Table, guessed: Set[str], wanted: Wanted, *, is_open: bool = False
-) -> dict[Place, TextNumber]:
-    """Return those of the `guessed` columns that have numbers which the query may compare."""
-    found: dict[Place, TextNumber] = {}
-    for name in sorted(guessed & {*rows.column_names}):
-        if rows[name].type == pa.string() and wanted.uses.may_compare(name_in_query((name,))):
-            summary = NOTHING.with_cells(rows[name].combine_chunks())
-            if summary.forms & SPELLING_NUMBERS:
-                found[name,] = TextNumber.at(
-                    topic, (name,), summary, wanted.option, is_open=is_open
-                )
-    return found
+    Strings that spell numbers may be ids, so they count only if the query compares them.
+    """
+    if kind == JSON:
+        return bool(summary.forms & (NUMBERS | STRINGS))
+    forms = SPELLING_NUMBERS if uses.may_compare(name_in_query(place)) else NUMBERS
+    return kind in (pa.string(), MIXED) and bool(summary.forms & forms)
 
 
 def with_one_spelling(array: pa.Array, place: Place) -> pa.Array:

@@ -176,6 +176,7 @@ def test_sql_computes_as_python_does(records, chunk_rows, sample):
 @settings(max_examples=settings().max_examples // 2)
 @given(streams(kinds=[*messy.NUMBER_KINDS, messy.words], is_nested=False), SIZES, SIZES)
 @example(PRICES, 1, 1)
+@example(['{"v": "free"}', '{"v": 10.5}'], 4, 1)
 def test_a_continuous_query_computes_as_python_does(records, chunk_rows, first_count):
     records = ['{"v": 1}', *records]
     numbers, words = numbers_and_words(records)

@@ -33,7 +33,7 @@ from raftlog.pipelines.tables.origin import Origin, binary_format
 from raftlog.pipelines.tables.query_uses import name_in_query
 from raftlog.pipelines.tables.scan import Topic
 from raftlog.pipelines.tables.table import TopicTable
-from raftlog.pipelines.tables.text_numbers import TextNumber, needs_tracing, traits_of
+from raftlog.pipelines.tables.text_numbers import TextNumber, is_traced, traits_of
 
 from .options import Options
 from .output import Reasons
@@ -167,7 +167,7 @@ class Source:
             if number is not None and number.is_computed and not number.has_words:
                 seen = replace(seen, forms=seen.forms & AMONG_NUMBERS)  # A word fails its record.
             is_new = number is None or traits_of(known | seen) != traits_of(known)
-            if is_new and needs_tracing(place, known | seen, self._query.wanted.uses):
+            if is_new and is_traced(place, cells.type, known | seen, self._query.wanted.uses):
                 changed[place] = known | seen
         if stored is None:
             self._ask_for_numbers([at for at in changed if changed[at].forms <= AMONG_NUMBERS])

@@ -29,9 +29,7 @@ from raftlog.pipelines.tables.changes.change import (
     NetChanges,
     RowId,
     completed,
-    guessed_fields,
 )
-from raftlog.pipelines.tables.changes.kinds import JSONB, TEXT
 from raftlog.pipelines.tables.changes.layout import (
     EVENT_US,
     UNAVAILABLE,
@@ -42,20 +40,17 @@ from raftlog.pipelines.tables.changes.layout import (
 from raftlog.pipelines.tables.changes.meanings import Meanings, meanings_of
 from raftlog.pipelines.tables.changes.open_decimals import NUMERIC_TEXT, too_narrow, widened
 from raftlog.pipelines.tables.changes.parsing import ChangeParser, horizon_after, obstacle
-from raftlog.pipelines.tables.changes.plain_json import adapted, guessed_numbers, respell
+from raftlog.pipelines.tables.changes.plain_json import adapted, respell
+from raftlog.pipelines.tables.changes.text_columns import TextColumns
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.columns import ERROR, KEY, OFFSET, PARTITION, TIMESTAMP
 from raftlog.pipelines.tables.decoding import Decoder, null_word_warner
 from raftlog.pipelines.tables.formats.nested_casts import cast_rows
 from raftlog.pipelines.tables.formats.places import new_places
 from raftlog.pipelines.tables.late_values import ReadAgain
-from raftlog.pipelines.tables.query_uses import name_in_query
 from raftlog.pipelines.tables.scan import Topic
 from raftlog.pipelines.tables.table import TopicTable
 from raftlog.pipelines.tables.text_numbers import (
-    NumbersInText,
-    TextNumber,
-    text_numbers_of,
     traits_of,
 )
 from raftlog.pipelines.tables.unpacking import unpack
@@ -248,7 +243,7 @@ class ChangedRows(TableRows):
         self._parser.rename(definition.renamed_fields if definition else {})
         columns = columns_of(definition) if definition else ()
         self._definition = definition
-        self._numbers: Mapping[Place, TextNumber] = {}
+        self._texts = TextColumns(self._topic.name, self._wanted.uses, self._advice)
         self._defined = {column.field for column in columns}
         self._layout = ChangeLayout(is_upsert=True, columns=columns, summaries={})
         self._layout = self._layout.declaring(declared, Naming())
@@ -327,11 +322,6 @@ class ChangedRows(TableRows):
         changes = self._completed(changes, names)
         errors = pa.array([change.error for change in changes], pa.string())
         rows = table_of(changes, layout).append_column(ERROR, errors)
-        if self._definition is None and not len(self.rows):
-            self._numbers = text_numbers_of(
-                self._topic.name, rows, guessed_fields(changes), self._wanted, is_open=True
-            )
-        self.usual_types = {**self.usual_types, **self._numbers}
         ids = _ids((each.partition, each.key) for each in changes)
         self._replace(_ids(removed).unique(), rows, ids)
 
@@ -345,23 +335,16 @@ class ChangedRows(TableRows):
     def _layout_for(self, changes: list[Change]) -> ChangeLayout:
         """Widen the columns for these changes, and return those that the query may use."""
         is_needed = {*self._wanted.uses.texts, *self._wanted.json_names}.__contains__
-        has_rows = len(self.rows) > 0
         layout, changed, _, _ = adapted(
             self._layout,
             changes,
             Naming(),
-            has_rows=has_rows,
+            has_rows=len(self.rows) > 0,
             converts_cells=True,
             keeps_words=is_needed,
         )
+        numbers = self._texts.add(changes, layout, changed)
         respell(changes, layout, self._on_null_word)
-        with_numbers = {each.column.field for each in changed} | guessed_numbers(changes)
-        for column in layout.columns if has_rows else ():
-            place = (column.name,)
-            is_text = column.kind in (TEXT, JSONB) and not column.is_declared
-            is_new = is_text and column.field in with_numbers and place not in self._numbers
-            if is_new and self._wanted.uses.may_compare(name_in_query(place)):
-                raise NumbersInText(self._topic.name, (column.field,), self._advice)
         narrow = too_narrow(layout, changes)
         self._layout = layout.replacing({each: widened(each, narrow[each]) for each in narrow})
         used = tuple(
@@ -373,7 +356,7 @@ class ChangedRows(TableRows):
         )
         self.usual_types = {
             (each.name,): UsualType("double") for each in used if each.arrow_kind == NUMERIC_TEXT
-        } | dict(self._numbers)
+        } | dict(numbers)
         return layout._replace(columns=used)
 
     def _advice(self, declaration: str) -> str:

@@ -32,6 +32,7 @@ from raftlog.pipelines.tables.formats.rule import (
     Change,
     Field,
     decide,
+    number_type,
     type_for,
     with_shapes,
 )
@@ -51,7 +52,7 @@ from raftlog.pipelines.tables.formats.types import (
 )
 from raftlog.pipelines.tables.query_uses import name_in_query
 from raftlog.pipelines.tables.sampling import Survey
-from raftlog.pipelines.tables.text_numbers import needs_tracing
+from raftlog.pipelines.tables.text_numbers import is_traced
 
 from .options import Options
 from .source_types import Form, SourceTypes, undecided_in
@@ -178,8 +179,10 @@ class Widening:
         elif name not in self._by_name.operands and not self._by_name.may_compare(name):
             self._try_type(place, JSON)  # The target's numbers must not become strings.
         elif not (is_number(old) and self._by_name.may_compare(name)):
-            if self._try_type(place, new) and needs_tracing(place, summary, self._by_name):
+            if self._try_type(place, new) and is_traced(place, new, summary, self._by_name):
                 self._trace(place, summary)
+        elif (numbers := number_type(summary)) is not None:
+            self._try_type(place, numbers)  # Only the words fail.
         elif types.is_decimal(old) and summary.forms <= AMONG_NUMBERS and self._options.window_ms:
             # It may have been counted while the field was a double.
             option = as_option(declaration_of(place, pa.float64()))

@@ -9,6 +9,7 @@ whole_rows.py  the fast path: decodes a chunk of inserts and updates into column
 encodings.py   the types and values of Debezium, Kafka Connect and Avro
 kinds.py       the names of types, and the common type of two types
 layout.py      the columns of a table, and how they grow
+text_columns.py    the numbers in columns of text and JSON, for SQL
 plain_json.py  chooses the kinds of the fields that have no schema
 arrow_rows.py  converts changes to Arrow, for Delta, Iceberg, `read` and SQL
 open_decimals.py  chooses the Arrow type of a `numeric` without a fixed scale

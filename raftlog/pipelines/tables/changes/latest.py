@@ -21,7 +21,7 @@ from ..decoding import null_word_warner
 from ..query_uses import name_in_query
 from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
 from ..table import Cut, TopicTable, within
-from ..text_numbers import TextNumber, text_numbers_of
+from ..text_numbers import TextNumber
 from ..usual_types import UsualType
 from .arrow_rows import convert_rows, table_of
 from .captured import by_field, checked_definition, columns_of, has_whole_snapshot
@@ -32,7 +32,6 @@ from .change import (
     Change,
     NetChanges,
     RowId,
-    guessed_fields,
     split_key_warning,
     unavailable_warning,
 )
@@ -41,6 +40,7 @@ from .meanings import meanings_of
 from .open_decimals import NUMERIC_TEXT, doubles_warning, too_narrow, widened
 from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
 from .plain_json import adapted, respell
+from .text_columns import TextColumns
 
 
 class LatestRows(TopicTable):
@@ -85,8 +85,6 @@ class LatestRows(TopicTable):
                 self._add(changes)
         self._rows = self._table(events, wanted)
         self.schema = self._rows.schema
-        guessed = guessed_fields(self._net.rows.values())
-        self._usual_types |= text_numbers_of(topic.name, self._rows, guessed, wanted)
         del self._net, self._errors
 
     def _needed_offsets(self, cut: Cut) -> Offsets:
@@ -134,6 +132,8 @@ class LatestRows(TopicTable):
         fields -= {column.field for column in layout.columns}
         kept = {name: kind for name, kind in self._kinds.items() if name in fields}
         layout = layout.declaring(kept | self._declared, Naming())
+        texts = TextColumns(self.topic.name, wanted.uses, wanted.option)
+        self._usual_types |= texts.add(changes, layout)
         respell(changes, layout, null_word_warner(self.topic.name, events.warn))
         for change in changes:
             offset, error = self._errors.get((change.partition, change.key or ""), (None, None))

@@ -156,14 +156,6 @@ def _summary_of(values: list[Any], *, known: Summary, is_of_events: bool) -> Sum
     return found | Summary.of(simple)
 
 
-def guessed_numbers(changes: Sequence[Change]) -> set[str]:
-    """Return the fields in which these changes have a number without a schema."""
-    forms = {change.form for change in changes}
-    return {
-        name for form in forms for name in form.guessed if form.kinds.get(name) in (BIGINT, NUMBER)
-    }
-
-
 def type_of(column: Column) -> Type:
     """Return the type that the rule has for a column."""
     return JSON if column.kind == JSONB else arrow_type(column.arrow_kind)

@@ -143,12 +143,12 @@ def test_a_word_for_no_value_is_null_among_the_booleans_of_a_view(pipeline: Pipe
     assert json.loads(pipeline.read()[-1].value()) == {"n": 2, "are_paid": True}
 
 
-def test_a_view_does_not_compare_later_numbers_as_text(pipeline: Pipeline) -> None:
+def test_a_view_that_needs_numbers_stops_at_a_word(pipeline: Pipeline) -> None:
     words = "select max(amt) n from {topic}", "--latest-rows", pipeline.source
     pipeline.send(Record({"amt": "open"}, key="a"), Record({"amt": "closed"}, key="b"))
     pipeline.run(*words)
     pipeline.send(Record({"amt": 9}, key="c"))
-    refusal = pipeline.run(*words, status=2)
+    refusal = pipeline.run(*words, status=1)
 
     advice = re.search(r"--types \S*amt=string\S* --accept-change", refusal)
     assert advice
@@ -163,24 +163,6 @@ def test_a_stray_word_leaves_numbers_as_they_are(pipeline: Pipeline) -> None:
     pipeline.send(at(0, amt="oops"), at(0, amt=10.5))
     assert "lacks 1 record" in pipeline.run(query, *BY_MINUTE, status=1)
     assert pipeline.counts() == {"10:00": 10.5}
-
-
-@pytest.mark.parametrize(("kind", "status", "largest"), [("double", 1, 10), ("string", 0, "9")])
-def test_a_field_that_began_as_text_is_not_compared_once_it_has_numbers(
-    pipeline: Pipeline, kind: str, status: int, largest: float | str
-) -> None:
-    query = "select max(amt) n from {topic}"
-    pipeline.send(at(0, amt="12B"))
-    pipeline.run(query, *BY_MINUTE)
-    pipeline.send(at(0, amt=9))
-    refusal = pipeline.run(query, *BY_MINUTE, status=2)
-    assert pipeline.counts() == {"10:00": "12B"}
-
-    advice = re.search(rf"--types \S*amt={kind}\S* --accept-change", refusal)
-    assert advice
-    pipeline.send(at(0, amt=10))
-    pipeline.run(query, *BY_MINUTE, *shlex.split(advice[0]), status=status)
-    assert pipeline.counts() == {"10:00": largest}
 
 
 @pytest.mark.parametrize("is_nested", [pytest.param(True, marks=pytest.mark.soak), False])
