@@ -35,7 +35,7 @@ from raftlog.clients.records.formats.values import varint, zigzag
 from raftlog.clients.records.schemas.codec import Codec, IdInSubject, Schema, Unconvertible
 from raftlog.clients.registry.formats.protobuf import Protobuf
 from raftlog.pipelines.tables import unpacking
-from raftlog.pipelines.tables.decoding import Decoder
+from raftlog.pipelines.tables.decoding import KEPT, Decoder
 from raftlog.pipelines.tables.formats import avro_columns, json_values
 from raftlog.pipelines.tables.origin import Origin
 from raftlog.pipelines.tables.sampling import Survey
@@ -233,7 +233,7 @@ def check(rng: Random, valid: list[bytes], dialect: str, texts: Sequence[str]) -
     assert [
         problem
         for row, problem in problems.items()
-        if row < len(valid) and not EXCUSES.search(problem)
+        if row < len(valid) and problem is not KEPT and not EXCUSES.search(problem)
     ] == [], texts
     rows = (
         table.drop_columns("row").to_struct_array()

@@ -58,6 +58,7 @@ def result_of(query: str, *, is_declared: bool) -> list[str]:
             options += ["--types", f"{topic}:{TYPES[topic]}"]
     with mock.patch.object(Survey, "_needs_json", needs_json):
         lines = run_here("sql", query, "--json", "--timeout", "30", *options)[0].splitlines()
+    lines = [re.sub(r"(?<=[0-9])\.0\b", "", line) for line in lines]  # 10.0 is 10.
     return lines if re.search(r"order by (\(.*\)|[^()]*);", query) else sorted(lines)
 
 

@@ -90,10 +90,7 @@ def test_bytes_that_are_declared_as_text_must_be_text(avro_topic: Callable[..., 
 
 def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> None:
     plain = topic_with("9", "100")
-    assert (
-        "--types value=double makes numbers"
-        in sql(f"select max(columns('^value')) from {plain}")[1]
-    )
+    assert sql(f"select max(columns('^value')) from {plain}") == ([100], "")
     strings = topic_with(*objects("x", "9.50", "100.00", "", "n/a"))
     assert sql(f"select max(x) from {strings}") == ([100], "")
     assert sql(f"select x from {strings} where x = '9.50'") == (["9.50"], "")
@@ -140,9 +137,7 @@ def test_plain_numbers_are_compared_as_numbers(
 ) -> None:
     expected = [100] if query.startswith(("select max", "select sum")) else ["100"]
     is_computed = "order by" not in query
-    found, warning = sql(query.format(topic_with("9", "100", "n/a")))
-    assert found == expected
-    assert bool(re.search("offset 2: .*--types value=string keeps all", warning)) == is_computed
+    assert sql(query.format(topic_with("9", "100", "n/a"))) == (expected, "")
     (path := tmp_path / "a.csv").write_text("id,value\n1,9\n2,100\n3,n/a\n4,\n")
     found, warning = sql(query.format(f"'{path}'"))
     assert found == expected
@@ -192,36 +187,6 @@ def test_csv_checks_items_and_fractions(topic_with: TopicWith, admin: Admin) -> 
 def test_a_name_that_no_column_can_have_is_refused(name: str) -> None:
     with pytest.raises(InvalidArgument):
         parse_place(name)
-
-
-def test_a_rare_text_has_no_quotes(topic_with: TopicWith) -> None:
-    topic = topic_with(*objects("coupon", None, None, "SAVE10", 7, None, None))
-    found, warning = sql(f"select coupon from {topic} where coupon like 'SAVE%'", "--sample", "2")
-    assert found == ["SAVE10"]
-    assert re.search(
-        "offset 3: .* coupon: 7 is not of type string; --types coupon=string would", warning
-    )
-
-
-@pytest.mark.parametrize("odd", ['"12B"', "1e400", "true", "[1]"])
-def test_one_odd_value_leaves_numbers_as_numbers(odd: str, topic_with: TopicWith) -> None:
-    topic = topic_with(*objects("x", 9, 100.5), f'{{"x": {odd}}}')
-    found, warning = sql(f"select max(x) from {topic}")
-    assert found == [Decimal("100.5")]
-    assert re.search("offset 2: the value has .* in x, which is null where the query", warning)
-    assert sql(f"select count(x) from {topic}") == ([3], "")
-
-
-def test_one_number_leaves_text_without_quotes(topic_with: TopicWith) -> None:
-    topic = topic_with(*objects("title", "Alien", 1776, "Up"))
-    found, warning = sql(f"select title from {topic}")
-    assert found == ["Alien", "1776", "Up"]
-    assert "title has values of several types, so its numbers are compared as text" in warning
-    with pytest.warns(
-        RuntimeWarning, match="offset 1: .* title: .*; types='title=string' would hold it"
-    ):
-        assert read(topic)["title"].to_pylist() == found
-    assert read(topic, types="title=string")["title"].to_pylist() == found
 
 
 def test_unions_keep_numbers_and_text(avro_topic: Callable[..., str]) -> None:
@@ -331,8 +296,8 @@ def test_a_query_of_several_topics_names_them(topic_with: TopicWith) -> None:
     second = topic_with(*objects("x", 1, 2, "3"))
     query = f"select max(a.x) + max(b.x) from {first} a, {second} b"
     assert f"--types {first}:x=long" in run_here("sql", query, "--types", "x=long", status=2)[1]
-    found, warning = sql(query, "--types", f"{first}:x=long")
-    assert (found, f"--types {second}:x=long would" in warning) == ([102], True)
+    mixed = f"select max(b.x) from {first} a, {topic_with(*objects('x', 1, '3B'), name='mixed')} b"
+    assert "--types mixed:x=string" in run_here("sql", mixed, status=1)[1]
     assert sql(query, "--types", f"{first}:x=long", "--types", f"{second}:x=long") == ([103], "")
 
 

@@ -475,9 +475,8 @@ def _sort_keys(own: UsualType) -> list[str]:
 def _is_text(node: Node) -> bool:
     """True for a word or a code such as '+49', unless it is the name of a double."""
     name = constant_of(node, "STRING") or ""
-    return (is_word(node) or name.startswith("+")) and not re.fullmatch(
-        r"(?i)[+-]?(inf(inity)?|nan)", name
-    )
+    is_double = re.fullmatch(r"(?i)[+-]?(inf(inity)?|nan)", name)
+    return (is_word(node) or name.startswith("+")) and not is_double
 
 
 def _type_of(usual: Usual) -> UsualType:
