@@ -70,7 +70,7 @@ from .origin import (
 from .query_uses import name_in_query
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
 from .table import Cut, LatestOffsets, within
-from .text_numbers import TextNumber, is_traced, traits_of
+from .text_numbers import TextNumber, is_traced, news_in, traits_of
 from .typed_records import TYPES_HEADER, types_in
 
 if TYPE_CHECKING:
@@ -243,7 +243,7 @@ class Survey:
 
     def _add_texts(self, data: pa.BinaryArray) -> None:
         if self._declared.uses.may_compare(VALUE) and not self.is_structured:
-            self._texts |= NOTHING.with_cells(as_text(data)[0])
+            self._texts |= news_in(as_text(data)[0], self._texts)
 
     def _add_headers(self, raw: pa.RecordBatch, rows: Iterable[int]) -> None:
         """Add the types that these records of plain JSON name in their headers."""
@@ -516,7 +516,7 @@ class Survey:
             for place in () if is_whole else watched:
                 cells = columns[kind.get_field_index(place[0])]
                 cells = cells.take(fitting) if reasons else cells
-                seen = NOTHING.with_cells(values_at(cells, place[1:]))
+                seen = news_in(values_at(cells, place[1:]), self.summary.at(place))
                 self.summary |= NOTHING.with_at(place, seen) if seen.forms else NOTHING
             return (self.summary, self._texts, self._named) != before and outcome() != first
 

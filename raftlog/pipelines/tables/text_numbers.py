@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyarrow import types
 
 from raftlog.clients.connection.errors import InvalidArgument
@@ -21,7 +22,7 @@ from .formats.misfits import declaration_of
 from .formats.respelling import text_of_scalar
 from .formats.rule import AMONG_NUMBERS, number_type
 from .formats.simple_values import SPELLED_NUMBER
-from .formats.summary import NUMBERS, SPELLING_NUMBERS, STRINGS, Form, Summary
+from .formats.summary import NOTHING, NUMBERS, SPELLING_NUMBERS, STRINGS, Form, Summary
 from .formats.types import DECIMAL_DIGITS_MAX, JSON, MIXED, Type
 from .query_uses import TableUses, name_in_query
 from .usual_types import UsualType
@@ -153,6 +154,14 @@ def is_traced(place: Place, kind: Type, summary: Summary, uses: TableUses) -> bo
         return bool(summary.forms & (NUMBERS | STRINGS))
     forms = SPELLING_NUMBERS if uses.may_compare(name_in_query(place)) else NUMBERS
     return kind in (pa.string(), MIXED) and bool(summary.forms & forms)
+
+
+def news_in(cells: pa.Array, known: Summary) -> Summary:
+    """Summarise the cells of text or JSON that may change how a query computes with their field."""
+    if cells.type == pa.string() and not known.forms <= AMONG_NUMBERS | {Form.CODE}:
+        # After the first word, only numbers matter. This makes ordinary text cheap.
+        cells = cells.filter(pc.match_substring_regex(cells, f"^(?:{DOUBLE})$"))
+    return NOTHING.with_cells(cells)
 
 
 def with_one_spelling(array: pa.Array, place: Place) -> pa.Array:

@@ -33,7 +33,7 @@ from raftlog.pipelines.tables.origin import Origin, binary_format
 from raftlog.pipelines.tables.query_uses import name_in_query
 from raftlog.pipelines.tables.scan import Topic
 from raftlog.pipelines.tables.table import TopicTable
-from raftlog.pipelines.tables.text_numbers import TextNumber, is_traced, traits_of
+from raftlog.pipelines.tables.text_numbers import TextNumber, is_traced, news_in, traits_of
 
 from .options import Options
 from .output import Reasons
@@ -162,7 +162,7 @@ class Source:
         for place in self._watched if len(rows) else ():
             known = (stored or {}).get(place, default)
             cells = values_at(rows[self.types.fields.get_field_index(place[0])], place[1:])
-            seen = NOTHING.with_cells(cells)
+            seen = news_in(cells, known)
             number = self._numbers.get(place)
             if number is not None and number.is_computed and not number.has_words:
                 seen = replace(seen, forms=seen.forms & AMONG_NUMBERS)  # A word fails its record.

@@ -9,6 +9,7 @@ from collections import deque
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
+from math import isfinite
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -75,11 +76,15 @@ def _number_of(parse: Convert, own_types: tuple[type, ...], value: Any) -> Any:
 
 def _double_of(value: Any) -> float:
     """Refuse a double with more digits than it needs, because a cell would not give them back."""
+    if type(value) is not Raw:
+        return exact_double(value)
+    text = bytes(value)
+    if len(text) <= SAFE_DIGITS and not text.strip(b"-.0123456789"):  # The usual case is fast.
+        return float(text)
     number = exact_double(value)
-    if type(value) is Raw and len(value) > SAFE_DIGITS:
-        text = bytes(value).decode()
-        if text != repr(number) and Decimal(text) != Decimal(repr(number)):
-            raise is_not(value, "double")
+    written = text.decode()
+    if written != repr(number) and isfinite(number) and Decimal(written) != Decimal(repr(number)):
+        raise is_not(value, "double")
     return number
 
 

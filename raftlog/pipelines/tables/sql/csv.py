@@ -35,7 +35,7 @@ from ..columns import distinct
 from ..formats.simple_values import PLAIN_NUMBER
 from ..formats.summary import NOTHING
 from ..query_uses import ColumnUses, TableUses, name_in_query
-from ..text_numbers import TextNumber, as_text_warning
+from ..text_numbers import TextNumber, as_text_warning, news_in
 from ..usual_types import UsualType
 from .ambiguity import advice_for_number, ambiguous_numbers, columns_of_type
 from .dates import dates_of
@@ -378,7 +378,7 @@ def text_column(
     if has_codes or has_other_text:  # `12a` or `XL` is a value, and not a word for a missing one.
         seen = NOTHING
         for batch in database.sql(f"select {name} from ({rows})").to_arrow_reader(CELLS_AT_ONCE):
-            seen |= NOTHING.with_cells(batch[0])
+            seen |= news_in(batch[0], seen)
         return TextColumn(TextNumber.in_file(file.name, (column,), seen, is_json=False))
     warnings = []
     if odd_count:
