@@ -42,7 +42,7 @@ from .formats.places import (
     with_type_at,
 )
 from .formats.rule import Field, Source, decide, with_shapes
-from .formats.summary import NOTHING, NUMBERS, STRINGS, Form, Summary
+from .formats.summary import NOTHING, Form, Summary
 from .formats.times import TIME, Times
 from .formats.types import (
     JSON,
@@ -70,7 +70,7 @@ from .origin import (
 from .query_uses import name_in_query
 from .scan import ROWS_MAX, Offsets, Scanner, chunk_limits, count_of
 from .table import Cut, LatestOffsets, within
-from .text_numbers import TextNumber, needs_tracing, traits_of
+from .text_numbers import TextNumber, is_traced, news_in, traits_of
 from .typed_records import TYPES_HEADER, types_in
 
 if TYPE_CHECKING:
@@ -243,7 +243,7 @@ class Survey:
 
     def _add_texts(self, data: pa.BinaryArray) -> None:
         if self._declared.uses.may_compare(VALUE) and not self.is_structured:
-            self._texts |= NOTHING.with_cells(as_text(data)[0])
+            self._texts |= news_in(as_text(data)[0], self._texts)
 
     def _add_headers(self, raw: pa.RecordBatch, rows: Iterable[int]) -> None:
         """Add the types that these records of plain JSON name in their headers."""
@@ -251,21 +251,6 @@ class Survey:
         if any(headers):
             distinct = dict.fromkeys(headers[row] for row in rows)
             self._named = reduce(common_type, map(types_in, distinct), self._named)
-
-    def of_part(self, raw: pa.RecordBatch) -> Survey:
-        """Return the survey of some of these records, which are not text or bytes.
-
-        It keeps the answers of the registry.
-        """
-        part = Survey(self._topic, self._origin.part, self._find_registry)
-        part._origin = self._origin
-        part._found = self._found
-        part._versions = self._versions
-        part._has_asked = self._has_asked
-        part.is_structured = True
-        part.has_text_times = self.has_text_times
-        part.add(raw)
-        return part
 
     def _ask_registry(self, *, is_named: bool) -> None:
         """Load the versions of the subject. `is_named` means that a header names a schema."""
@@ -409,22 +394,17 @@ class Survey:
 
     def traced(self, kind: Type) -> dict[Place, Summary]:
         """Return the summaries of the fields that a query must convert for each of its uses."""
-        found = {}
-        for place, each in self._open_leaves(kind):
-            summary = self._summary_at(place)
-            has_scalars = each == JSON and bool(summary.forms & (NUMBERS | STRINGS))
-            if has_scalars or needs_tracing(place, summary, self._declared.uses):
-                found[place] = summary
-        return found
-
-    def text_numbers(
-        self, kind: Type, option: Callable[[str], str], *, is_open: bool = False
-    ) -> dict[Place, TextNumber]:
-        """Return how a query computes with the `traced` fields."""
-        at = partial(TextNumber.at, self._topic, option=option, is_open=is_open)
         return {
-            place: at(place, summary, is_json=type_at(kind, place) == JSON)
-            for place, summary in self.traced(kind).items()
+            place: summary
+            for place, each in self._open_leaves(kind)
+            if is_traced(place, each, summary := self._summary_at(place), self._declared.uses)
+        }
+
+    def text_numbers(self, kind: Type, option: Callable[[str], str]) -> dict[Place, TextNumber]:
+        """Return how a query computes with the `traced` fields."""
+        return {
+            at: TextNumber.at(self._topic, at, summary, option, is_json=type_at(kind, at) == JSON)
+            for at, summary in self.traced(kind).items()
         }
 
     def watched(self, kind: Type) -> list[Place]:
@@ -536,7 +516,7 @@ class Survey:
             for place in () if is_whole else watched:
                 cells = columns[kind.get_field_index(place[0])]
                 cells = cells.take(fitting) if reasons else cells
-                seen = NOTHING.with_cells(values_at(cells, place[1:]))
+                seen = news_in(values_at(cells, place[1:]), self.summary.at(place))
                 self.summary |= NOTHING.with_at(place, seen) if seen.forms else NOTHING
             return (self.summary, self._texts, self._named) != before and outcome() != first
 
