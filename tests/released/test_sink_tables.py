@@ -8,6 +8,8 @@
 
 `sink-4` has the layout of version 4, for a copy that follows the definition of its source.
 
+`sink-5` has two layouts of version 5, with the summaries of plain JSON.
+
 `open-records-1` has a table of bad records with `open_from`, in all three formats.
 
 `sink-filenode-1` has a row of `raftlog_sinks` with the table's OID and file. Only a database can
@@ -38,6 +40,7 @@ from raftlog.pipelines.jobs.sink.stores.iceberg import IcebergStore
 from raftlog.pipelines.jobs.sink.stores.layout import Fields, Layout, Provenance
 from raftlog.pipelines.jobs.sink.stores.store import State
 from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column
+from raftlog.pipelines.tables.formats.summary import Summary
 from raftlog.pipelines.tables.lake_partitions import PartitionField
 from tests.released.releases import RELEASES, python_of
 
@@ -98,6 +101,17 @@ def test_a_copy_finds_what_it_knows_of_its_source() -> None:
     text = (Path(__file__).with_name("sink-4") / "layout.json").read_text(encoding="utf-8")
     assert Layout.parse(text) == FOURTH_LAYOUT
     assert json.loads(FOURTH_LAYOUT.text())["version"] == 4
+
+
+@pytest.mark.parametrize("name", ["appended", "upserted"])
+def test_a_table_remembers_the_values_that_it_has_seen(name: str) -> None:
+    text = (Path(__file__).with_name("sink-5") / f"{name}.json").read_text(encoding="utf-8")
+    layout = Layout.parse(text)
+    summaries = layout.changes.summaries if layout.changes else layout.values.summary.fields
+    assert summaries["code"] == Summary.of([49, "NA"])
+    assert summaries["price"] == Summary.of([10, "12.50"])
+    assert layout.keeps_bytes
+    assert json.loads(layout.text()) == json.loads(text)
 
 
 @pytest.mark.parametrize("name", ["sink-3", "open-records-1"])

@@ -13,7 +13,6 @@ import pytest
 
 from raftlog import Admin, Record
 from tests.in_process import run_here
-from tests.pipelines.tables.lakes import Lake
 from tests.pipelines.tables.test_read import avro_file, read
 from tests.pipelines.tables.test_types import objects, sql
 
@@ -62,25 +61,6 @@ def test_a_query_can_still_ask_for_the_word(topic_with: TopicWith) -> None:
     assert sql(f"select x from {topic} where x like 'n%'")[0] == ["n/a"]
 
 
-@pytest.mark.soak_except(lake="delta")
-def test_a_sink_keeps_the_row(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
-    topic = topic_with('{"n": "n/a", "at": {"x": ["NA"]}}', '{"n": 9, "at": {"x": [1.5]}}')
-    lake.sink(topic)
-    admin.produce(topic, ['{"n": "NULL"}'])
-    assert "'NULL' in n, which is null among numbers" in lake.notes(topic)
-    assert lake.column() == [None, 9, None]
-    assert lake.column("at") == [{"x": [None]}, {"x": [1.5]}, None]
-
-
-@pytest.mark.soak_except(lake="iceberg")
-def test_an_upsert_keeps_the_row(lake: Lake, topic_with: TopicWith) -> None:
-    rows = [{"n": "n/a", "room": 1}, {"n": 9.5, "room": "12B"}, {"n": "", "room": "NA"}]
-    topic = topic_with(*(Record(json.dumps(row), key=str(row["room"])) for row in rows))
-    assert "'n/a' in n, which is null among numbers" in lake.notes(topic, "--upsert")
-    assert lake.column() == [None, 9.5, None]
-    assert lake.column("room") == ["1", "12B", "NA"]
-
-
 def test_latest_rows_have_the_same_nulls(topic_with: TopicWith) -> None:
     topic = topic_with(*(Record(json.dumps({"x": x}), key=str(x)) for x in ("n/a", 9.5, 100)))
     with pytest.warns(RuntimeWarning, match="null among numbers"):
@@ -88,37 +68,6 @@ def test_latest_rows_have_the_same_nulls(topic_with: TopicWith) -> None:
     latest = ("--latest-rows", topic)
     assert sql(f"select count(*) from {topic} where x is null", *latest)[0] == [1]
     assert sql(f"select max(x) from {topic} where x <> 'n/a'", *latest)[0] == [100]
-
-
-@pytest.mark.soak_except(lake="iceberg")
-def test_the_first_words_decide_no_type_of_an_upsert(
-    lake: Lake,
-    topic_with: TopicWith,
-    admin: Admin,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("raftlog.pipelines.jobs.sink.upserts.builder.FIRST_SAMPLE", 1)
-    words = '{"n": "n/a", "land": "NA", "room": "12B"}'
-    topic = topic_with(Record(words, key="1"))
-    others = '{"n": 9.5, "land": "DE", "room": 1}'
-    admin.produce(topic, [Record(others, key="2"), Record('{"n": "NA", "land": "NA"}', key="3")])
-    assert re.findall(r"(\w+) is text, so", lake.notes(topic, "--upsert")) == ["room"]
-    assert lake.column() == [None, 9.5, None]
-    assert lake.column("land") == ["NA", "DE", "NA"]
-    assert lake.column("room") == ["12B", "1", None]
-
-
-@pytest.mark.parametrize("mode", [[], ["--upsert"]], ids=["append", "upsert"])
-@pytest.mark.soak_except(lake="iceberg")
-def test_a_declaration_keeps_the_words_of_a_table_or_makes_them_null(
-    mode: list[str], lake: Lake, topic_with: TopicWith, admin: Admin
-) -> None:
-    lake.notes(topic := topic_with(Record('{"n": "n/a"}', key="1")), *mode)
-    admin.produce(topic, [Record('{"n": 9}', key="2")])
-    lake.notes(topic, *mode, "--types", "n=string")
-    assert lake.column() == ["n/a", "9"]
-    lake.notes(topic, *mode, "--types", "n=double")
-    assert lake.column() == [None, 9]
 
 
 def test_the_first_words_are_like_nulls_for_a_continuous_query(

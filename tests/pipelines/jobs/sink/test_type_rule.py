@@ -149,6 +149,11 @@ STREAMS = {
     "numbers, then a word": ([[101], ["12B"]], ["101", "12B"]),
     "prices, then a word": ([[9.99, 10, 10.0], ["free"]], ["9.99", "10", "10", "free"]),
     "booleans, then a number": ([[True], [1]], ["true", "1"]),
+    "booleans and words for no value": ([["n/a"], [True, ""]], [None, True, None]),
+    "a number that no type holds with the others": (
+        [[0.5], [10**40 + 1]],
+        ["0.5", str(10**40 + 1)],
+    ),
     "nulls, then a number": ([[None], [1]], [None, 1]),
     "dates": ([["2026-01-31"], ["2026-02-01"]], ["2026-01-31", "2026-02-01"]),
     "text, then a number": ([["a", "b"], [1]], ["a", "b", "1"]),
@@ -184,9 +189,10 @@ def test_an_object_gets_its_columns_with_its_first_values():
 @both_kinds
 def test_a_new_type_is_explained_with_its_first_value(upserts):
     store = filled(topic := MemoryTopic({"v": 1, "w": 1}, {"w": "x"}), upserts=upserts)
-    topic.send({"v": 2}, {"v": "12B"}, {"v": "13C"})
+    topic.send({"v": 2}, {"v": "12B"}, {"v": "13C", "x": 1}, {"x": "n/a"})
     topic.sink(store, upserts=upserts)
-    mixed, rewritten = topic.warnings
+    mixed, rewritten, null_word = topic.warnings
+    assert "'n/a' in x, which is null among numbers" in null_word
     assert "w has values of several types" in mixed
     assert re.search("the column v .* for the value '12B'$", rewritten)
 
@@ -200,6 +206,8 @@ def test_a_declared_type_stays_and_its_rows_keep_their_words(upserts):
     topic.sink(store, "v=string", upserts=upserts, repairs=True)
     assert store.column() == ["1", "n/a", "2.5"]
     assert store.column("_raw_value") == [None] * 3
+    topic.sink(store, "v=double", upserts=upserts)
+    assert store.column() == [1, None, 2.5]
 
 
 @both_kinds
@@ -297,3 +305,18 @@ def test_too_many_names_make_json_unless_the_object_must_stay(ends, types):
         assert bad == [1, *range(201, 301)]
     else:
         assert (list(map(json.loads, store.column())), bad) == (objects, [])
+
+
+def test_only_the_strings_of_plain_json_get_quotes_in_declared_json():
+    fields = [{"field": "v", "type": "string"}]
+    with_schema = {"schema": {"type": "struct", "fields": fields}, "payload": {"v": "[1]"}}
+    event = {"op": "c", "source": {}, "after": {"v": "[1]"}}
+    for value, cell in (with_schema, "[1]"), (event, "[1]"), ({"v": "[1]"}, '"[1]"'):
+        store = filled(topic := MemoryTopic(value), upserts=True)
+        topic.sink(store, "v=json", upserts=True)
+        assert store.column() == [cell]
+
+    store = filled(topic, upserts=True)
+    store.forget_summaries()
+    with pytest.raises(ClientError, match="does not know whether its strings are JSON text"):
+        topic.sink(store, "v=json", upserts=True)

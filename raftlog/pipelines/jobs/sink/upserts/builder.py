@@ -174,9 +174,10 @@ class ChangeBuilder:
     def _refuse_unknown_strings(self) -> None:
         """A string of a change event or of a schema is JSON text, but one of plain JSON is not."""
         layout = self._output.changes_layout
-        for column in layout.columns if layout.summaries is None else ():
+        for column in () if layout.keeps_bytes else layout.columns:
             becomes_json = column.kind == TEXT and self.declared.get(column.field) == JSONB
-            if becomes_json and self._has_values(column):
+            is_unknown = layout.summaries is None or column.is_declared
+            if becomes_json and is_unknown and self._has_values(column):
                 raise ClientError(
                     f"{self._output.store.place}: {column.field} can't become JSON, because the "
                     "table does not know whether its strings are JSON text already; "

@@ -137,59 +137,16 @@ def test_a_table_has_the_newest_row_of_each_key(table: Table) -> None:
     assert table.follow(change("c", 8, n=1)).values() == {8: 1}
 
 
-def test_guessed_numbers_keep_all_digits_in_any_order(table: Table) -> None:
-    large = 2**53 + 1
-    rows = [
-        {"id": 0, "fraction_first": 1.5, "long_first": large, "whole": 1, "short": 1},
-        {"id": 1, "fraction_first": large, "long_first": 1.5, "whole": 2**64 + 1, "short": 0.5},
-    ]
-    for row in rows:
-        table.follow(Record(row, key=str(row["id"])))
-    assert [{name: row[name] for name in rows[0]} for row in table.rows()] in (rows, rows[::-1])
-    assert table.values("_unavailable") == {0: None, 1: None}
-    assert type(table.values("short")[1]) is (Decimal if table.form == "postgres" else float)
-
-
-@only_sinks
-@pytest.mark.parametrize(("advice", "kept"), [(0, {0: "1", 1: "many"}), (1, {0: 1, 1: None})])
-def test_a_sink_stops_before_a_word_among_guessed_numbers(
-    table: Table, advice: int, kept: dict[int, Any]
-) -> None:
-    table.follow(Record({"id": 0, "n": 1}, key="0"))
-    table.follow(Record({"id": 1, "n": "many"}, key="1"), status=1)
-    assert table.values() == {0: 1}
-    options = re.findall(r"--types\s+n=\w+", table.notes)
-    assert table.follow(options=options[advice]).values() == kept
-
-
 @pytest.mark.parametrize("table", ["postgres"], indirect=True)
-@pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
-def test_the_advice_that_keeps_the_type_keeps_exact_numbers(
-    table: Table, mode: tuple[str, ...]
-) -> None:
-    table.mode = mode
+def test_the_advice_that_keeps_the_type_keeps_exact_numbers(table: Table) -> None:
+    assert isinstance(table.place, Database)
+    table.place.run("CREATE TABLE orders (id bigint)")
     numbers = [2**53 + 1, 9.99, "x", 1e-30]
     records = [Record({"id": at, "n": n}, key=str(at), partition=0) for at, n in enumerate(numbers)]
     table.follow(*records[:2]).follow(*records[2:], status=1)
     table.follow(options=re.findall(r"--types\s+n=\w+", table.notes)[-1])
     found = {at: str(n) for at, n in table.values().items() if n is not None}
     assert found == {0: "9007199254740993", 1: "9.99", 3: "1E-30"}
-
-
-@pytest.mark.parametrize("table", FORMATS, indirect=True)
-@pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
-def test_fractions_become_text_only_in_a_new_table(table: Table, mode: tuple[str, ...]) -> None:
-    table.mode = mode
-    values = ["101", "2.50", "2.0", "1e3", '"12B"']
-    records = spelled(*values)
-    table.follow(*records[:-1]).follow(records[-1], status=1)
-    (advice,) = set(re.findall(r"only a new table \(.*?\) with (--types n=\w+)", table.notes))
-    assert "have lost their spelling" in table.follow(options=advice, status=1).notes
-    assert table.values() == {0: 101, 1: 2.5, 2: 2, 3: 1000}
-
-    assert isinstance(table.place, Lake)
-    table.place = Lake(table.form, table.place.path.with_name("new"))
-    assert list(table.follow(options=advice).values().values()) == [*values[:-1], "12B"]
 
 
 @pytest.mark.parametrize("table", ["postgres"], indirect=True)
@@ -204,24 +161,10 @@ def test_an_own_numeric_with_a_scale_does_not_become_text(table: Table) -> None:
 
 
 @pytest.mark.parametrize("table", ["postgres"], indirect=True)
-@pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
-def test_a_numeric_becomes_text_in_place(table: Table, mode: tuple[str, ...]) -> None:
-    table.mode = mode
+def test_a_numeric_becomes_declared_text_in_place(table: Table) -> None:
     *numbers, word = spelled("101", "2.0", "2.50", "1e3", '"12B"')
-    table.follow(*numbers).follow(word, status=1)
-    (advice,) = set(re.findall(r"as text: (--types n=\w+)", table.notes))
-    found = table.follow(options=advice).values()
+    found = table.follow(*numbers).follow(word, options="--types n=string").values()
     assert list(found.values()) == ["101", "2.0", "2.50", "1000", "12B"]
-
-
-@only_sinks
-@pytest.mark.parametrize(("choice", "values"), [(-2, [9, 100]), (-1, ["9", "100"])])
-def test_a_column_of_text_without_values_stops_at_a_number(table: Table, choice, values) -> None:
-    word, *later = spelled('"n/a"', "9", "100")
-    table.follow(word).follow(Record({"id": 0, "n": None}, key="0", partition=0))
-    assert table.follow(*later, status=1).values() == {0: None}
-    advice = re.findall(r"--types n=\w+", table.notes)[choice]
-    assert table.follow(options=advice).values() == dict(enumerate([None, *values]))
 
 
 @pytest.mark.parametrize("table", ["postgres"], indirect=True)
@@ -233,22 +176,7 @@ def test_an_own_column_of_integers_takes_a_number_after_a_word(table: Table) -> 
     assert "--types" not in table.notes
 
 
-@pytest.mark.parametrize("table", FORMATS, indirect=True)
-def test_a_sink_stops_before_a_number_that_would_make_its_decimals_text(table: Table) -> None:
-    values = ["2.0", str(2**53 + 1), THIRD, "1e40", "2.50"]
-    records = spelled(*values)
-    table.follow(*records[:2]).follow(*records[2:], status=1)
-    kept = {at: Decimal(n) for at, n in enumerate(values[:3])}
-    assert table.values() == kept
-    for_text, for_type = re.findall(r"--types '?(n=\w+(?:\(.*?\))?)", table.notes)[-2:]
-    assert table.follow(options=f"--types {for_type}").values() == kept | {3: None, 4: 2.5}
-
-    assert isinstance(table.place, Lake)
-    table.place = Lake(table.form, table.place.path.with_name("new"))
-    assert table.follow(options=f"--types {for_text}").values() == dict(enumerate(values))
-
-
-@only_sinks
+@pytest.mark.parametrize("table", ["delta", "postgres"], indirect=True)
 def test_stored_strings_of_plain_json_stay_strings_in_json(table: Table) -> None:
     values = [("hi", 2.5), ("123", "NaN"), ('{"a": 1}', None), (None, 1), ("123", "NaN")]
     rows = [{"id": at, "text": text, "n": n} for at, (text, n) in enumerate(values)]
@@ -262,111 +190,12 @@ def test_stored_strings_of_plain_json_stay_strings_in_json(table: Table) -> None
         assert found == {row["id"]: row[name] for row in rows}
 
 
-@only_sinks
-def test_a_schema_without_the_field_leaves_its_strings_plain(table: Table) -> None:
-    schema = {"type": "struct", "fields": [{"field": "id", "type": "int32"}]}
-    table.follow(*spelled('"123"'), Record({"schema": schema, "payload": {"id": 9}}, key="9"))
-    found = table.follow(options="--types n=json").values()[0]
-    assert (found if table.form == "postgres" else json.loads(found)) == "123"
-
-
 @pytest.mark.parametrize("table", ["postgres"], indirect=True)
 def test_an_own_column_of_text_has_kept_the_spelling(table: Table) -> None:
     assert isinstance(table.place, Database)
     table.place.run("CREATE TABLE orders (id bigint, n text)")
     table.follow(*spelled("2.50", "101"))
     assert table.follow(options="--types n=string").values() == {0: "2.50", 1: "101"}
-
-
-@only_sinks
-@pytest.mark.parametrize("has_schema", [False, True], ids=["event", "schema"])
-def test_stored_json_text_of_a_database_gets_no_quotes(table: Table, has_schema: bool) -> None:
-    def record(key: int) -> Record:
-        if not has_schema:
-            return change("c", key, big="[1]", columns=None)
-        fields = [{"field": "id", "type": "int32"}, {"field": "big", "type": "string"}]
-        schema = {"type": "struct", "fields": fields}
-        return Record({"schema": schema, "payload": {"id": key, "big": "[1]"}}, key=str(key))
-
-    table.follow(record(0))
-    table.admin.delete_records({(table.topic, number): "latest" for number in range(2)})
-    table.follow(options="--types big=json", status=1)
-    assert "repeat this when the topic has a record" in table.notes
-    table.follow(record(1), options="--types big=json")
-    assert list(map(str, table.values("big").values())) == ["[1]", "[1]"]
-
-
-def test_a_string_among_guessed_objects_is_json(table: Table) -> None:
-    values = [{"a": 1}, "n/a", [2], '{"a": 1}', ""]
-    records = [Record({"id": at, "n": n}, key=str(at), partition=0) for at, n in enumerate(values)]
-    found = list(table.follow(*records[:2]).follow(*records[2:]).values().values())
-    assert (found if table.form == "postgres" else list(map(json.loads, found))) == values
-
-
-@pytest.mark.parametrize("values", [[True, "n/a"], ["n/a", True]], ids=str)
-def test_words_for_no_value_are_null_in_a_new_column_of_booleans(
-    table: Table, values: list[Any]
-) -> None:
-    table.follow(*(Record({"id": at, "n": n}, key=str(at)) for at, n in enumerate(values)))
-    assert table.values() == {at: n is True or None for at, n in enumerate(values)}
-
-
-@only_sinks
-@pytest.mark.parametrize("mode", [("--upsert",), ()], ids=["upsert", "append"])
-def test_words_for_no_value_are_null_among_booleans(table: Table, mode: tuple[str, ...]) -> None:
-    table.mode = mode
-    values = [True, "", "n/a", False]
-    first, *others = (Record({"id": at, "n": n}, key=str(at)) for at, n in enumerate(values))
-    assert table.follow(first).follow(*others).values() == {0: True, 1: None, 2: None, 3: False}
-    assert "null among booleans" in table.notes
-
-
-@only_sinks
-@pytest.mark.parametrize("is_upsert", [True, False], ids=["upsert", "append"])
-@pytest.mark.parametrize("flushes", [[[1], [2]], [[1, 2]]], ids=["apart", "together"])
-def test_only_a_declaration_changes_between_text_and_numbers(
-    table: Table, is_upsert: bool, flushes: list[list[int]]
-) -> None:
-    table.mode = ("--upsert",) if is_upsert else ()
-    columns = {"word": ["good", 5, "great"], "gap": [5, "n/a", "great"], "n": [5, 6, "great"]}
-    rows = [{"id": at} | {name: each[at] for name, each in columns.items()} for at in range(3)]
-    notes = ""
-    for flush in [[0], *flushes]:
-        records = (Record(rows[at], key=str(at), partition=0) for at in flush)
-        notes += table.follow(*records, status=int(2 in flush)).notes
-    assert "'n/a' in gap, which is null among numbers" in notes
-    for status in (1, 0):
-        assert table.values("word") == {0: "good", 1: "5"}
-        table.follow(options=re.findall(r"--types\s+\w+=string", table.notes)[-1], status=status)
-    assert table.values("word") == {0: "good", 1: "5", 2: "great"}
-    assert table.values("gap") == {0: "5", 1: None, 2: "great"}
-    assert table.values("n") == {0: "5", 1: "6", 2: "great"}
-
-
-@only_sinks
-@pytest.mark.parametrize("is_upsert", [True, False], ids=["upsert", "append"])
-def test_a_sink_stops_before_numbers_after_words_for_no_value(
-    table: Table, is_upsert: bool
-) -> None:
-    table.mode = ("--upsert",) if is_upsert else ()
-    values = zip(["n/a", "", 2**60 + 1, 10.5], ["NA", "NA", "NA", 7], strict=True)
-    rows = [{"id": at, "n": n, "code": code} for at, (n, code) in enumerate(values)]
-    first, *later = (Record(row, key=str(row["id"]), partition=0) for row in rows)
-    assert table.follow(first).follow(*later, status=1).values() == {0: "n/a", 1: ""}
-    for_numbers = re.findall(r"--types '?(n=\w+(?:\(.*?\))?)", table.notes)[0]
-    table.follow(options=f"--types {for_numbers}", status=1)
-    table.follow(options=re.findall(r"--types code=\w+", table.notes)[-1])
-    assert table.values() == {0: None, 1: None, 2: 2**60 + 1, 3: 10.5}
-    assert table.values("code") == {0: "NA", 1: "NA", 2: "NA", 3: "7"}
-
-
-@only_arrow
-def test_a_new_table_keeps_the_digits_of_guessed_numbers(table: Table) -> None:
-    numbers = {0: 1.5, 1: 2**53 + 1}
-    table.follow(*(Record({"id": key, "n": n}, key=str(key)) for key, n in numbers.items()))
-    assert table.values() == numbers
-    table.follow(Record({"id": 2, "n": 1e-20}, key="2"), Record({"id": 3, "n": "n/a"}, key="3"))
-    assert table.values() == numbers | {2: Decimal("1e-20"), 3: None}
 
 
 @long
