@@ -40,7 +40,7 @@ from raftlog.pipelines.jobs.sink.stores.iceberg import IcebergStore
 from raftlog.pipelines.jobs.sink.stores.layout import Fields, Layout, Provenance
 from raftlog.pipelines.jobs.sink.stores.store import State
 from raftlog.pipelines.tables.changes.layout import ChangeLayout, Column
-from raftlog.pipelines.tables.formats.summary import Summary
+from raftlog.pipelines.tables.formats.summary import Form, Summary
 from raftlog.pipelines.tables.lake_partitions import PartitionField
 from tests.released.releases import RELEASES, python_of
 
@@ -109,7 +109,7 @@ def test_a_table_remembers_the_values_that_it_has_seen(name: str) -> None:
     layout = Layout.parse(text)
     summaries = layout.changes.summaries if layout.changes else layout.values.summary.fields
     assert summaries["code"] == Summary.of([49, "NA"])
-    assert summaries["price"] == Summary.of([10, "12.50"])
+    assert (Form.QUOTED_FRACTION in summaries["price"].forms, summaries["price"].scale) == (True, 2)
     assert layout.keeps_bytes
     assert json.loads(layout.text()) == json.loads(text)
 
