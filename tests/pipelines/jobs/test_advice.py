@@ -138,11 +138,11 @@ def test_a_sink_continues_with_the_type_that_it_advises(
     cluster.create_topic("rooms", partitions=1)
     admin.produce("rooms", ['{"n": 101}'])
     table = file.with_name("rooms")
-    job = '[rooms]\nsink = "rooms"\ndelta = "rooms"\ninterval = 1'
+    job = '[rooms]\nsink = "rooms"\ndelta = "rooms"\ninterval = 1\npartition-by = ["n"]'
     reload(file, job)
     eventually(lambda: numbers_in(table) == [101])
 
-    admin.produce("rooms", ['{"n": "12B"}'])
+    admin.produce("rooms", ['{"n": "12B"}', '{"n": 102}'])
     eventually(advice)
-    assert "job rooms is running" in reload(file, f"{job}\ntypes = {advice()[0]}")
-    eventually(lambda: list(map(str, numbers_in(table))) == ["101", "12B"])
+    assert "job rooms is running" in reload(file, f"{job}\ntypes = {advice()[-1]}")
+    eventually(lambda: numbers_in(table) == [101, 102])

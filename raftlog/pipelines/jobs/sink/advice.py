@@ -24,7 +24,7 @@ from raftlog.pipelines.tables.declared import Declared, Wanted
 from raftlog.pipelines.tables.formats.misfits import declaration_of, name_of
 from raftlog.pipelines.tables.formats.places import simple_types, type_at
 from raftlog.pipelines.tables.formats.rule import Change
-from raftlog.pipelines.tables.formats.types import NO_FIELDS, UNKNOWN, Type, is_number
+from raftlog.pipelines.tables.formats.types import MIXED, NO_FIELDS, UNKNOWN, Type, is_number
 
 from .appends.rewriting import changed_partition_column
 from .source.cursor import Cursor
@@ -79,9 +79,10 @@ def wrong_guess(
     place, old, new = change
     if is_number(new) and any(each.column == place[0] for each in layout.partition_by):
         new = pa.string()  # No table is partitioned by fractions.
+    is_text = old in (pa.string(), MIXED)
     declaration = declaration_of(place, new)
     advice = option(declaration) if keeps_spelling else advice_for(layout, option, declaration)
-    if not types.is_nested(old) and old != pa.string() and not layout.keeps_bytes:
+    if not types.is_nested(old) and not is_text and not layout.keeps_bytes:
         advice += " (an earlier word for no value, such as 'NA', stays null)"
     cause = (
         f"its value {quoted(text_of(value))} of {text_of_place(place)} does not fit the type that "
@@ -90,7 +91,7 @@ def wrong_guess(
     if as_before is None:
         return WrongGuess(cause)
     effect = "make each record bad that does not fit it"
-    if old == pa.string():  # Declared text takes any value.
+    if is_text:  # Declared text takes any value.
         effect = "store such values as text"
     elif old == pa.int64():
         effect += ", also one with a fraction"
