@@ -6,7 +6,7 @@ import json
 import re
 from datetime import UTC, datetime
 from decimal import Decimal
-from itertools import pairwise
+from itertools import chain, pairwise
 
 import pyarrow as pa
 import pytest
@@ -16,16 +16,12 @@ from hypothesis import strategies as st
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.pipelines.tables.lake_partitions import parse_partitions
 from tests.pipelines.jobs.sink.in_memory import MemoryStore, MemoryTopic
-from tests.pipelines.tables.messy_streams import parsed, streams
+from tests.pipelines.tables.messy_streams import NUMBER_KINDS, parsed, streams
 
 both_kinds = pytest.mark.parametrize("upserts", [False, True], ids=["append", "upsert"])
-cuts = st.sets(st.integers(1, 9), max_size=3)
+# The records of each run have other kinds of values.
+all_runs = st.lists(streams() | streams(kinds=NUMBER_KINDS), min_size=2, max_size=4)
 chunk_sizes = st.sampled_from([1, 2, 100])
-
-
-def runs_of(records, cuts):
-    ends = [0, *sorted(each for each in cuts if each < len(records)), len(records)]
-    return [records[start:end] for start, end in pairwise(ends)]
 
 
 def values_of(value):
@@ -67,14 +63,13 @@ def filled(topic, *types, **options):
 
 
 @both_kinds
-@given(records=streams(), cuts=cuts, chunk_rows=chunk_sizes)
-@example(
-    records=['{"v": 1}', '{"v": "NA"}', '{"v": "DE"}', '{"v": [1]}'], cuts={2, 3}, chunk_rows=1
-)
-def test_several_runs_give_the_table_of_one_run_and_of_read(upserts, records, cuts, chunk_rows):
+@given(runs=all_runs, chunk_rows=chunk_sizes)
+@example(runs=[['{"v": 1}', '{"v": "NA"}'], ['{"v": "DE"}'], ['{"v": [1]}']], chunk_rows=1)
+def test_several_runs_give_the_table_of_one_run_and_of_read(upserts, runs, chunk_rows):
+    records = list(chain(*runs))
     topic = MemoryTopic(chunk_rows=chunk_rows)
     store = MemoryStore()
-    for run in runs_of(records, cuts):
+    for run in runs:
         topic.send(*run)
         topic.sink(store, upserts=upserts)
     rows = store.read()
@@ -89,13 +84,14 @@ def test_several_runs_give_the_table_of_one_run_and_of_read(upserts, records, cu
 
 
 @both_kinds
-@given(records=streams(), cuts=cuts)
-def test_each_row_gives_back_its_values(upserts, records, cuts):
+@given(runs=all_runs)
+def test_each_row_gives_back_its_values(upserts, runs):
     """A column of JSON shows the values as they are, so all that a table has lost would show."""
     topic = MemoryTopic()
     store = MemoryStore()
-    keys = [min(number, 7 - number % 2) for number in range(len(records))]
-    for run in runs_of(records, cuts):
+    records = list(chain(*runs))
+    keys = [number % 7 for number in range(len(records))]
+    for run in runs:
         topic.send(*run, keys=keys[len(topic.records) :])
         topic.sink(store, upserts=upserts)
     topic.sink(store, "v=json", upserts=upserts)
@@ -105,8 +101,8 @@ def test_each_row_gives_back_its_values(upserts, records, cuts):
 
 
 @pytest.mark.parametrize("table", ["partitioned", "old", "old with upserts"])
-@given(records=streams(), cuts=cuts, way=st.sampled_from([0, -1]))
-def test_a_table_that_cannot_widen_stops_with_advice_that_works(table, records, cuts, way):
+@given(runs=all_runs, way=st.sampled_from([0, -1]))
+def test_a_table_that_cannot_widen_stops_with_advice_that_works(table, runs, way):
     options = {"upserts": table == "old with upserts"}
     if table == "partitioned":
         options["partition_by"] = parse_partitions(["v"])
@@ -115,7 +111,7 @@ def test_a_table_that_cannot_widen_stops_with_advice_that_works(table, records, 
     if table != "partitioned":
         store.forget_summaries()
     types = []
-    for run in runs_of(records, cuts):
+    for run in runs:
         topic.send(*run)
         for _ in range(10):
             try:
