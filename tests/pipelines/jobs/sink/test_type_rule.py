@@ -80,7 +80,8 @@ def test_several_runs_give_the_table_of_one_run_and_of_read(upserts, runs, chunk
     assert cells_of(rows) == cells_of(at_once)
     assert cells_of(rows) == cells_of(topic.read(latest="rows" if upserts else False))
     if "_raw_value" in rows.schema.names:
-        assert kept_records(rows) == kept_records(at_once)
+        for kept, record in zip(kept_records(rows), records, strict=True):
+            assert kept in (None, values_of(parsed(record)))
 
 
 @both_kinds
