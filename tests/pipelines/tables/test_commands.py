@@ -451,8 +451,8 @@ def test_names_of_topics_get_advice_and_ignore_case(
 def test_records_that_do_not_fit_are_counted_even_if_the_condition_hides_them(
     topic_with: TopicWith,
 ) -> None:
-    topic = topic_with('{"a": 1}', '{"a": "n/a"}', '{"a": 1}')
-    out, err = run("sql", f"select sum(a) s from {topic} where a > 0", "--sample", "2", "--json")
+    topic = topic_with('{"a": 1}', '{"a": "12B"}', '{"a": 1}')
+    out, err = run("sql", f"select sum(a) s from {topic} where a > 0", "--types=a=long", "--json")
     assert out == '{"s": 2}\n'
     assert f"{topic}: 1 record does not fit" in err
 

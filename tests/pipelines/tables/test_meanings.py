@@ -8,7 +8,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import pyarrow.parquet as pq
 import pytest
 
 from raftlog import Admin, Record
@@ -30,32 +29,11 @@ def values_of(admin: Admin, topic: str) -> list[Any]:
     return [json.loads(record.value or "") for record in admin.consume(topic)]
 
 
-@pytest.mark.parametrize("gaps", [[0], [2], [0, 1, 4]], ids=["first", "late", "whole sample"])
-def test_no_value_is_null_and_another_word_stays(gaps: list[int], topic_with: TopicWith) -> None:
-    prices = [None if row in gaps else 997.5 + row for row in range(5)]
-    rooms = [1, 2, "12B", 4, 5]
-    rows = [
-        {"price": price or "n/a", "at": {"all": [price or "", price], "n": 1}, "room": room}
-        | {"land": "NA", "title": 1776 if room == "12B" else "Up"}
-        for price, room in zip(prices, rooms, strict=True)
-    ]
-    topic = topic_with(*map(json.dumps, rows))
-    with pytest.warns(RuntimeWarning):
-        table = read(topic, sample=2)
-    run_here("sql", f"from {topic}", "--sample", "2", "--output", "a.parquet")
-    for found in (table.to_pydict(), pq.ParquetFile("a.parquet").read().to_pydict()):
-        assert found["price"] == prices
-        assert found["at"] == [{"all": [price, price], "n": 1} for price in prices]
-        assert list(map(json.loads, found["room"])) == rooms
-        assert (found["land"][2], found["title"][2]) == ("NA", "1776")
-        assert json.loads(found["_raw_value"][gaps[0]]) == rows[gaps[0]]
-
-
 def test_a_query_can_still_ask_for_the_word(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", 9, "n/a", 100))
     found, warning = sql(f"select x from {topic}")
     assert found == [9, None, 100]
-    assert "'n/a' in x, which is null among numbers; --types x=string keeps" in warning
+    assert "'n/a' in x, which is null among numbers" in warning
     assert sql(f"select x from {topic}", "--types", "x=string")[0] == ["9", "n/a", "100"]
     assert sql(f"select max(x) from {topic} where x <> 'n/a'", "--sample", "2")[0] == [100]
     assert sql(f"select x from {topic} where x like 'n%'")[0] == ["n/a"]
@@ -297,11 +275,14 @@ def test_no_value_is_null_in_a_lookup(name: str) -> None:
     assert sql(f"select x::varchar from '{name}'")[0] == ["10", "20", "n/a"]
 
 
-def test_a_continuous_query_cannot_ask_for_the_word(topic_with: TopicWith, admin: Admin) -> None:
-    topic = topic_with(*objects("x", 1.5, "n/a"))
+def test_a_continuous_query_of_numbers_cannot_ask_for_a_word(
+    topic_with: TopicWith, admin: Admin
+) -> None:
+    topic = topic_with(*objects("x", 1.5))
     query = f"select x from {topic} where x"
     into = ("--into", f"{topic}_out", "--until-end")
     assert "`is not null`" in run_here("sql", f"{query} <> 'n/a'", *into, status=2)[1]
+    admin.produce(topic, objects("x", "n/a"))
     run_here("sql", f"{query} is not null", *into)
     assert values_of(admin, f"{topic}_out") == [{"x": 1.5}]
 

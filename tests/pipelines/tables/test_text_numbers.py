@@ -133,3 +133,32 @@ def test_a_topic_of_plain_numbers_computes_with_them():
 def test_a_guess_makes_no_record_of_a_continuous_query_bad(values, query, expected):
     rows, failures = Readers.of(*values, chunk_rows=1).followed(query)
     assert (rows[0][0].as_py(), failures) == (expected, {})
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.jsonl"])
+@pytest.mark.parametrize("word_count", [1, 9])
+def test_a_local_file_has_the_same_rule(name, word_count, tmp_path):
+    values = [100, 9, *["XL"] * word_count]
+    lines = ["id,v", *(f"1,{each}" for each in values)]
+    if name == "a.jsonl":
+        lines = [json.dumps({"v": each}) for each in values]
+    (path := tmp_path / name).write_text("\n".join(lines))
+    topic = Readers()
+    assert topic.column(f"select distinct v from '{path}' order by v") == ["9", "100", "XL"]
+    assert topic.column(f"select sum(v) from '{path}' where v <> 'XL'") == [109]
+    with pytest.raises(ClientError, match='"XL" in v of .* is no number'):
+        topic.sql(f"select sum(v) from '{path}'")
+
+
+@pytest.mark.parametrize(
+    "values", [[101, 9, "12B"], ["101", "9", "12B"], [101, "9", "n/a"]], ids=str
+)
+@pytest.mark.parametrize("use", ["max(v)", "sum(v)", "list(v order by v)", "count_if(v = 9)"])
+def test_latest_rows_have_the_same_rule(values, use):
+    def outcome(**options):
+        try:
+            return Readers.of(*values).column(f"select {use} from t", **options)
+        except ClientError as error:
+            return str(error)
+
+    assert outcome(latest_rows=["t"]) == outcome()

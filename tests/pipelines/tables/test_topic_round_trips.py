@@ -175,7 +175,7 @@ def test_a_partitioner_that_the_rows_override_gets_a_warning(
 
 
 def test_a_correction_is_not_dropped_without_a_word(topic_with: TopicWith, admin: Admin) -> None:
-    with pytest.warns(RuntimeWarning, match="does not fit"):
+    with pytest.warns(RuntimeWarning, match="null among numbers"):
         rows = polars.DataFrame(
             read(topic_with('{"price": 1}', '{"price": 2}', '{"price": "n/a"}'), types="price=long")
         )

@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from raftlog.base.text.compression import START_BYTES, lines_in
 from raftlog.base.text.decoding import NotText
+from raftlog.base.text.display import counted
 from raftlog.base.text.file_kinds import kind_of
 from raftlog.clients.connection.errors import InvalidArgument, file_error
 from raftlog.clients.records.formats.values import parsed
@@ -22,7 +23,7 @@ from raftlog.clients.records.text.input_formats import JSON_NAME
 
 from ..decoding import decoded_values
 from ..formats.rule import type_for
-from ..formats.summary import NOTHING, NUMBERS, STRINGS, Form, Summary
+from ..formats.summary import NOTHING, NUMBERS, STRINGS, Summary
 from ..query_uses import ColumnUses, TableUses
 from ..text_numbers import TextNumber
 from .csv import CELLS_AT_ONCE, FileView, TextColumn
@@ -82,9 +83,7 @@ def json_views(
             if not (summary.forms & NUMBERS or (is_json and summary.forms & STRINGS)):
                 continue
             usual = TextNumber.in_file(file.name, place, summary, is_json=not is_text)
-            has_gaps = Form.NULL_WORD in summary.forms and not usual.has_words
-            warning = f"{file.name}: {text_of_place(place)} has words such as 'n/a', which are null"
-            texts[place] = TextColumn(usual, [warning] * has_gaps, has_only_gaps=has_gaps)
+            texts[place] = _column_of(values_at(rows, place), usual, file.name, place)
             if not is_text:
                 is_short = f"length(_0) <= {DOUBLE_DIGITS} and json_type(_0) <> 'VARCHAR'"
                 spellings[place] = f"coalesce(if({is_short}, to_json({usual.as_usual}), null), _0)"
@@ -182,3 +181,11 @@ def _summary_of(values: Any) -> Summary:
     for batch in texts.to_arrow_reader(CELLS_AT_ONCE):
         summary |= Summary.of(decoded_values(parsed, batch[0].unique()))
     return summary
+
+
+def _column_of(values: Any, usual: TextNumber, file: str, place: Place) -> TextColumn:
+    if usual.has_words:
+        return TextColumn(usual)
+    ((count,),) = values.aggregate(f"count(*) - count({usual.as_usual})").fetchall()
+    warning = f"{file}: {text_of_place(place)} is null in {counted(count, 'row')} without a number"
+    return TextColumn(usual, [warning] if count else [], has_only_gaps=count > 0)
