@@ -275,9 +275,7 @@ def test_no_value_is_null_in_a_lookup(name: str) -> None:
     assert sql(f"select x::varchar from '{name}'")[0] == ["10", "20", "n/a"]
 
 
-def test_a_continuous_query_of_numbers_cannot_ask_for_a_word(
-    topic_with: TopicWith, admin: Admin
-) -> None:
+def test_a_continuous_query_of_numbers_has_no_words(topic_with: TopicWith, admin: Admin) -> None:
     topic = topic_with(*objects("x", 1.5))
     query = f"select x from {topic} where x"
     into = ("--into", f"{topic}_out", "--until-end")

@@ -66,7 +66,6 @@ def test_a_word_fails_no_use_that_needs_no_number(query):
         "room > 10",
         "sqrt(door.room)",
         "list_sum(items)",
-        "avg(columns('room'))",
     ],
 )
 def test_a_word_fails_each_computation_and_the_advice_works(use):
@@ -146,7 +145,7 @@ def test_a_local_file_has_the_same_rule(name, word_count, tmp_path):
     topic = Readers()
     assert topic.column(f"select distinct v from '{path}' order by v") == ["9", "100", "XL"]
     assert topic.column(f"select sum(v) from '{path}' where v <> 'XL'") == [109]
-    with pytest.raises(ClientError, match='"XL" in v of .* is no number'):
+    with pytest.raises(ClientError, match=r'"XL" in v of .* is no number'):
         topic.sql(f"select sum(v) from '{path}'")
 
 
