@@ -44,10 +44,9 @@ from raftlog.pipelines.tables.formats.summary import Form, Summary
 from raftlog.pipelines.tables.lake_partitions import PartitionField
 from tests.released.releases import RELEASES, python_of
 
-# The module has the path that it has in that release.
 REWRITE_IN_LAST_RELEASE = """
 import sys
-from raftlog.jobs.sink.stores.layout import Layout
+from raftlog.pipelines.jobs.sink.stores.layout import Layout
 for text in sys.argv[1:]:
     print(Layout.parse(text).text())
 """
