@@ -181,12 +181,12 @@ def test_merging_small_files_is_no_overwrite(
 ) -> None:
     monkeypatch.setattr(iceberg, "SMALL_FILES_MIN", 2)
     topic = topic_with()
-    for number in range(3):
+    for number in (1, 2, 3):
         admin.produce(topic, numbered(number))
         lake.sink(topic)
     operations = [each.summary.operation.value for each in lake.open().snapshots()]
     assert operations == ["append", "append", "replace", "append", "replace"]
-    assert (lake.column(), lake.file_count()) == ([0, 1, 2], 1)
+    assert (lake.column(), lake.file_count()) == ([1, 2, 3], 1)
 
 
 @only_iceberg
