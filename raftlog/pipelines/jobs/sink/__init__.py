@@ -15,7 +15,6 @@ paused.py        keeps that group from expiring during a pause
 turns.py         lets several sinks share threads
 destinations.py  tells which topics a sink has, and the table of each one
 versions.py      refuses to append the target of a window or a view
-advice.py        stops at a guessed type that can't change, and names the ways to continue
 stored_values.py gives back the values of rows, so that they can be decoded again
 checks.py        finds what would keep a sink from working, for `raftlog jobs check`
 

@@ -19,7 +19,7 @@ from deltalake import write_deltalake
 
 import raftlog
 from raftlog import Admin, Record
-from raftlog.pipelines.jobs.sink.advice import NEW_TABLE
+from raftlog.pipelines.jobs.sink.appends.advice import NEW_TABLE
 from raftlog.pipelines.jobs.sink.stores.delta import DeltaStore
 from raftlog.pipelines.tables.declared import as_job_key
 from raftlog.pipelines.tables.lake_partitions import parse_partitions, unfit_for_partitions

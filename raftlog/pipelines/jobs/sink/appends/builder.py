@@ -17,12 +17,12 @@ from raftlog.pipelines.jobs.fields.watch import FieldWatch
 from raftlog.pipelines.tables.columns import ERROR, OFFSET, PARTITION
 from raftlog.pipelines.tables.lake_partitions import check_partitions
 
-from ..advice import WrongGuess, add_until
 from ..bad_records.repair import Repair
 from ..bad_records.rows import bad_rows
 from ..options import Repaired
 from ..output import Output
 from ..stores.layout import Layout
+from .advice import WrongGuess, add_until
 from .column_choice import ColumnChoice, Fitted
 from .late_fields import WHOLE_VALUE_COLUMN
 from .reading import LayoutReader

@@ -27,7 +27,10 @@ from raftlog.pipelines.tables.formats.rule import Change, Source
 from raftlog.pipelines.tables.formats.summary import Summary
 from raftlog.pipelines.tables.formats.types import NESTED_FIELDS_MAX, UNKNOWN, VALUE, is_number
 
-from ..advice import (
+from ..stored_values import summary_of_numbers
+from ..stores.layout import Layout, column_type
+from ..stores.store import Store
+from .advice import (
     NEW_TABLE,
     cause_of,
     fractions_becoming_text,
@@ -35,9 +38,6 @@ from ..advice import (
     several_types,
     wrong_guess,
 )
-from ..stored_values import summary_of_numbers
-from ..stores.layout import Layout, column_type
-from ..stores.store import Store
 from .late_fields import (
     may_have_fields,
     records_with_values,

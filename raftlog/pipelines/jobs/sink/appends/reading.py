@@ -36,10 +36,10 @@ from raftlog.pipelines.tables.scan import Offsets, Scanner, Topic, count_of
 from raftlog.pipelines.tables.table import Cut, TopicTable
 from raftlog.pipelines.tables.unpacking import unpack
 
-from ..advice import advice_for
 from ..bad_records.rows import with_errors
 from ..stores.layout import REFUSALS, TEXT_KEYS, Fields, Layout, column_of, refusals_of
 from ..stores.store import Store
+from .advice import advice_for
 from .late_fields import whole_value_as_field, with_fields
 from .new_schemas import is_declared, renamed
 from .rewriting import Rewrite

@@ -31,7 +31,7 @@ from raftlog.pipelines.tables.sampling import sample_of
 from raftlog.pipelines.tables.scan import ROWS_MAX
 from raftlog.pipelines.tables.table import undecoded
 
-from ..advice import (
+from ..appends.advice import (
     NEW_TABLE,
     WrongGuess,
     add_until,

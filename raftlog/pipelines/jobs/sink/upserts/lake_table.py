@@ -39,7 +39,7 @@ from raftlog.pipelines.tables.columns import KEY, PARTITION, RAW_VALUE
 from raftlog.pipelines.tables.formats.respelling import respeller
 from raftlog.pipelines.tables.formats.summary import Summary
 
-from ..advice import advice_for
+from ..appends.advice import advice_for
 from ..stored_values import records_of, summary_of_numbers, with_column
 from ..stores.store import DataFile, LakeStore, Replacement, joined
 from ..turns import LONG_TURN_RECORDS_MIN, Turn

@@ -26,9 +26,9 @@ from raftlog.pipelines.tables.formats.places import simple_types, type_at
 from raftlog.pipelines.tables.formats.rule import Change
 from raftlog.pipelines.tables.formats.types import MIXED, NO_FIELDS, UNKNOWN, Type, is_number
 
-from .appends.rewriting import changed_partition_column
-from .source.cursor import Cursor
-from .stores.layout import Layout
+from ..source.cursor import Cursor
+from ..stores.layout import Layout
+from .rewriting import changed_partition_column
 
 NEW_TABLE: Final = "a new table (without the records that the topic has deleted)"
 
