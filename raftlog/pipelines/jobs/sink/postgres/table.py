@@ -160,7 +160,7 @@ class PostgresTable(ChangeTable):
             return bool(self.store.database.run(f"{query} LIMIT 1"))
 
     def type_name_of(self, column: Column) -> str:
-        return NUMERIC if column.kind == NUMBER else super().type_name_of(column)
+        return NUMERIC if column.kind in (NUMBER, NUMERIC) else super().type_name_of(column)
 
     def keeps_spelling(self, column: Column) -> bool:
         # The user may have made the column with another type.
