@@ -455,9 +455,10 @@ def test_plain_json(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         later = [text_of(NUMBERS, NAMES[: rng.randrange(3)]) for _ in range(15)]
         table, problems, _ = table_of(sample + later, None, len(sample))
         for row, cell in enumerate(table.drop_columns("row").to_struct_array()):
-            assert is_same(cell, loads((sample + later)[row]), "JSON") == (row not in problems), (
-                sample + later
-            )[row]
+            data = (sample + later)[row]
+            # A row that keeps its bytes may have equal values, as 100 for `1e2`.
+            if problems.get(row) is not KEPT:
+                assert is_same(cell, loads(data), "JSON") == (row not in problems), data
 
 
 @pytest.mark.parametrize("number", [b"1152921504606846976", b"1152921504606846976.0"])

@@ -96,7 +96,7 @@ def test_numbers_do_not_become_text_without_a_word(topic_with: TopicWith) -> Non
     assert sql(f"select x from {strings} where x = '9.50'") == (["9.50"], "")
     assert sql(f"select max(value) from {plain}", "--types", "value=double") == ([100], "")
     rare = topic_with(*objects("x", None, None, 9.5, None, None))
-    assert "--types x=double as a number" in sql(f"select max(x) from {rare}", "--sample", "2")[1]
+    assert sql(f"select max(x) from {rare}", "--sample", "2") == ([9.5], "")
 
 
 @pytest.mark.usefixtures("cluster")
