@@ -73,6 +73,16 @@ SCENARIOS = {
         ]
         settings = { "log.flush.interval.messages" = 1 }
     """,
+    "full-disks": """
+        measure = "cure"
+        steps = [
+            { do = "fill_with_records" },
+            { do = "write_state" },
+            { do = "cut_power" },
+            { do = "start" },
+            { do = "follow_advice" },
+        ]
+    """,
     "disk-errors": '[settings]\n"log.segment.bytes" = 4096\n'
     '"replica.high.watermark.checkpoint.interval.ms" = 1000\n'
     '[[steps]]\nafter_s = 3\ndo = "corrupt"\nnodes = "leader"\n[[steps]]\ndo = "scrub"\n'
@@ -119,6 +129,11 @@ SHORT = "one-node"
 MARKS = {
     SHORT: (),
     "growth": pytest.mark.soak,
+    # In CI, test_disk_margin.py fills simulated disks, and test_disk_that_fills.py a real one.
+    "full-disks": (
+        pytest.mark.soak,
+        pytest.mark.skipif(not CAN_DELAY_FLUSHES, reason="it needs Linux"),
+    ),
     "bad-machines": (
         pytest.mark.long,
         pytest.mark.skipif(not CAN_DELAY_FLUSHES, reason="it needs Linux"),
