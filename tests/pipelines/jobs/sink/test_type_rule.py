@@ -31,9 +31,9 @@ def values_of(value):
     if isinstance(value, list):
         return list(map(values_of, value))
     if isinstance(value, str) and re.match(r"[\[{]|-?[0-9]+[.eE][-+0-9eE]+$", value):
-        return "JSON", values_of(parsed(value))
+        return values_of(parsed(value))  # `read` has a struct for an object with only nulls.
     if isinstance(value, str) and re.fullmatch("-?(0|[1-9][0-9]*)", value):
-        return "JSON", Decimal(value)
+        return Decimal(value)
     if isinstance(value, bool):
         return ("boolean", value)
     return Decimal(repr(value)) if isinstance(value, float) else value

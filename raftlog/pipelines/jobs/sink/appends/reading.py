@@ -17,6 +17,7 @@ from raftlog.clients.records.schemas.conversion import PARTS, subject_of
 from raftlog.clients.records.schemas.declared_types import Place
 from raftlog.clients.records.schemas.registry import SchemaRegistry
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
+from raftlog.pipelines.tables.changes.plain_json import stays_text
 from raftlog.pipelines.tables.client import NO_REGISTRY, TableClient
 from raftlog.pipelines.tables.columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE
 from raftlog.pipelines.tables.declared import Declared, Wanted, option_for_keys
@@ -198,6 +199,7 @@ class LayoutReader:
             for field, column in zip(values.type, rows.columns, strict=False)
             if source((field.name,)) == Source.GUESSED or types.is_nested(field.type)
             if field.name in values.summary.fields
+            if field.type != pa.string() or not stays_text(values.summary.fields[field.name])
         }
         if not guessed:
             return values.summary
