@@ -58,7 +58,9 @@ from raftlog.pipelines.job_state.owners import Pipeline, Role
 from .aside import set_aside_in_cluster
 from .bad_batches import bad_batches_of
 from .checks.clients import OPEN_MS_MAX
+from .checks.disk_fixes import MARGIN
 from .checks.leaderless import SHARED_DISK
+from .checks.leftovers import MOVE_NOTES
 from .checks.queues import WINDOW_CAP
 from .checks.schemas import has_protected_schemas
 from .checks.settings import SHARED_SETTINGS, TOPIC_SETTINGS
@@ -72,12 +74,14 @@ from .facts import (
     OpenTransaction,
     Partition,
     Reading,
+    Replica,
     Scrubs,
     Setting,
 )
-from .growth import future_records, growth_of_replicas, largest_topic, unlimited_topics
+from .growth import future_records, growth_of_replicas, unlimited_topics
 from .health import health_report, health_reports
 from .job_description import permitted_gaps, permitted_jobs
+from .leftovers import deleted_queues_of
 from .queues import ordered_queues_of, queues_of
 from .reading import (
     active_groups,
@@ -87,6 +91,7 @@ from .reading import (
     offsets_beyond_end,
     rebalances_of,
 )
+from .segments import with_segments
 from .survey import Survey
 
 if TYPE_CHECKING:
@@ -98,6 +103,7 @@ HANGING_MS_MIN: Final = 900_000  # As in `raftlog transactions find-hanging`.
 PARTITIONS_SEARCHED_MAX: Final = 20_000  # For hanging transactions.
 DESCRIBED_MAX: Final = 50
 THROTTLE: Final = "follower.replication.throttled.rate"
+OTHER_SETTINGS: Final = (THROTTLE, MACHINE_SETTING, SHARED_DISK, RAFTLOG_ONLY, WINDOW_CAP, MARGIN)
 
 
 @dataclass(frozen=True)
@@ -225,7 +231,7 @@ def partitions_of(look: Look) -> list[Partition]:
 
 def broker_settings_of(look: Look) -> dict[int, dict[str, Setting]]:
     """Return the settings of the answering brokers. Also sets `is_raftlog` and `machines`."""
-    names = (*SHARED_SETTINGS, THROTTLE, MACHINE_SETTING, SHARED_DISK, RAFTLOG_ONLY, WINDOW_CAP)
+    names = (*SHARED_SETTINGS, *OTHER_SETTINGS, *MOVE_NOTES)
     found = in_parallel(
         lambda node: settings_of(
             describe_configs(look.brokers, Resource(BROKER, str(node)), names)
@@ -284,7 +290,7 @@ def log_directories_of(look: Look) -> list[Directory]:
     )
     rows = [row for directories in found.values() for row in directories]
     growth = growth_of_replicas(look.brokers, rows, look.facts, now_ms=wall_ms())
-    return [
+    directories = [
         Directory(
             row.broker,
             look.facts.machines.get(row.broker) or (look.facts.brokers or {})[row.broker].host,
@@ -293,11 +299,13 @@ def log_directories_of(look: Look) -> list[Directory]:
             row.total_bytes,
             row.free_bytes,
             tuple(
-                each
+                Replica(
+                    TopicPartition(item.topic, item.partition),
+                    item.size_bytes,
+                    growth.get((row.broker, item.topic, item.partition), ()),
+                )
                 for item in row.replicas
-                for each in growth.get((row.broker, item.topic, item.partition), ())
             ),
-            largest_topic((item.topic, item.size_bytes) for item in row.replicas),
             unlimited=unlimited_topics(
                 ((item.topic, item.size_bytes) for item in row.replicas),
                 lambda topic: (look.facts.topic_settings or {}).get(topic, {}),
@@ -305,6 +313,7 @@ def log_directories_of(look: Look) -> list[Directory]:
         )
         for row in rows
     ]
+    return [with_segments(look.brokers, each, look.facts) for each in directories]
 
 
 def transactions_of(look: Look) -> list[OpenTransaction]:
@@ -424,6 +433,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
         *queues_of(look.pipeline, look.facts, now_ms=wall_ms()),
         *ordered_queues_of(look.pipeline, look.facts, now_ms=wall_ms()),
     ],
+    "deleted_queues": lambda look: deleted_queues_of(look.pipeline, look.facts),
     "groups": groups_of,
     "readings": lambda look: all_readings(
         look.pipeline, look.readings, look.facts, now_ms=wall_ms()
@@ -444,7 +454,7 @@ STAGES: Final = (
     ),
     (
         ("clock_reports", "future_records", "directories", "scrubs", "schema_acls"),
-        ("archives", "failed_stores", "queues"),
+        ("archives", "failed_stores", "queues", "deleted_queues"),
         ("jobs", "readings", "beyond_end"),
     ),
     (
