@@ -35,7 +35,7 @@ from raftlog.clients.records.formats.values import varint, zigzag
 from raftlog.clients.records.schemas.codec import Codec, IdInSubject, Schema, Unconvertible
 from raftlog.clients.registry.formats.protobuf import Protobuf
 from raftlog.pipelines.tables import unpacking
-from raftlog.pipelines.tables.decoding import Decoder
+from raftlog.pipelines.tables.decoding import KEPT, Decoder
 from raftlog.pipelines.tables.formats import avro_columns, json_values
 from raftlog.pipelines.tables.origin import Origin
 from raftlog.pipelines.tables.sampling import Survey
@@ -233,7 +233,7 @@ def check(rng: Random, valid: list[bytes], dialect: str, texts: Sequence[str]) -
     assert [
         problem
         for row, problem in problems.items()
-        if row < len(valid) and not EXCUSES.search(problem)
+        if row < len(valid) and problem is not KEPT and not EXCUSES.search(problem)
     ] == [], texts
     rows = (
         table.drop_columns("row").to_struct_array()
@@ -455,9 +455,10 @@ def test_plain_json(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         later = [text_of(NUMBERS, NAMES[: rng.randrange(3)]) for _ in range(15)]
         table, problems, _ = table_of(sample + later, None, len(sample))
         for row, cell in enumerate(table.drop_columns("row").to_struct_array()):
-            assert is_same(cell, loads((sample + later)[row]), "JSON") == (row not in problems), (
-                sample + later
-            )[row]
+            data = (sample + later)[row]
+            # A row that keeps its bytes may have equal values, as 100 for `1e2`.
+            if problems.get(row) is not KEPT:
+                assert is_same(cell, loads(data), "JSON") == (row not in problems), data
 
 
 @pytest.mark.parametrize("number", [b"1152921504606846976", b"1152921504606846976.0"])

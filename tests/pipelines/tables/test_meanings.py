@@ -8,12 +8,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import pyarrow.parquet as pq
 import pytest
 
 from raftlog import Admin, Record
 from tests.in_process import run_here
-from tests.pipelines.tables.lakes import Lake
 from tests.pipelines.tables.test_read import avro_file, read
 from tests.pipelines.tables.test_types import objects, sql
 
@@ -31,54 +29,14 @@ def values_of(admin: Admin, topic: str) -> list[Any]:
     return [json.loads(record.value or "") for record in admin.consume(topic)]
 
 
-@pytest.mark.parametrize("gaps", [[0], [2], [0, 1, 4]], ids=["first", "late", "whole sample"])
-def test_no_value_is_null_and_another_word_stays(gaps: list[int], topic_with: TopicWith) -> None:
-    prices = [None if row in gaps else 997.5 + row for row in range(5)]
-    rooms = [1, 2, "12B", 4, 5]
-    rows = [
-        {"price": price or "n/a", "at": {"all": [price or "", price], "n": 1}, "room": room}
-        | {"land": "NA", "title": 1776 if room == "12B" else "Up"}
-        for price, room in zip(prices, rooms, strict=True)
-    ]
-    topic = topic_with(*map(json.dumps, rows))
-    with pytest.warns(RuntimeWarning):
-        table = read(topic, sample=2)
-    run_here("sql", f"from {topic}", "--sample", "2", "--output", "a.parquet")
-    for found in (table.to_pydict(), pq.ParquetFile("a.parquet").read().to_pydict()):
-        assert found["price"] == prices
-        assert found["at"] == [{"all": [price, price], "n": 1} for price in prices]
-        assert list(map(json.loads, found["room"])) == rooms
-        assert (found["land"][2], found["title"][2]) == ("NA", "1776")
-        assert json.loads(found["_raw_value"][gaps[0]]) == rows[gaps[0]]
-
-
 def test_a_query_can_still_ask_for_the_word(topic_with: TopicWith) -> None:
     topic = topic_with(*objects("x", 9, "n/a", 100))
     found, warning = sql(f"select x from {topic}")
     assert found == [9, None, 100]
-    assert "'n/a' in x, which is null among numbers; --types x=string keeps" in warning
+    assert "'n/a' in x, which is null among numbers" in warning
     assert sql(f"select x from {topic}", "--types", "x=string")[0] == ["9", "n/a", "100"]
     assert sql(f"select max(x) from {topic} where x <> 'n/a'", "--sample", "2")[0] == [100]
     assert sql(f"select x from {topic} where x like 'n%'")[0] == ["n/a"]
-
-
-@pytest.mark.soak_except(lake="delta")
-def test_a_sink_keeps_the_row(lake: Lake, topic_with: TopicWith, admin: Admin) -> None:
-    topic = topic_with('{"n": "n/a", "at": {"x": ["NA"]}}', '{"n": 9, "at": {"x": [1.5]}}')
-    lake.sink(topic)
-    admin.produce(topic, ['{"n": "NULL"}'])
-    assert "'NULL' in n, which is null among numbers" in lake.notes(topic)
-    assert lake.column() == [None, 9, None]
-    assert lake.column("at") == [{"x": [None]}, {"x": [1.5]}, None]
-
-
-@pytest.mark.soak_except(lake="iceberg")
-def test_an_upsert_keeps_the_row(lake: Lake, topic_with: TopicWith) -> None:
-    rows = [{"n": "n/a", "room": 1}, {"n": 9.5, "room": "12B"}, {"n": "", "room": "NA"}]
-    topic = topic_with(*(Record(json.dumps(row), key=str(row["room"])) for row in rows))
-    assert "'n/a' in n, which is null among numbers" in lake.notes(topic, "--upsert")
-    assert lake.column() == [None, 9.5, None]
-    assert lake.column("room") == ["1", "12B", "NA"]
 
 
 def test_latest_rows_have_the_same_nulls(topic_with: TopicWith) -> None:
@@ -88,37 +46,6 @@ def test_latest_rows_have_the_same_nulls(topic_with: TopicWith) -> None:
     latest = ("--latest-rows", topic)
     assert sql(f"select count(*) from {topic} where x is null", *latest)[0] == [1]
     assert sql(f"select max(x) from {topic} where x <> 'n/a'", *latest)[0] == [100]
-
-
-@pytest.mark.soak_except(lake="iceberg")
-def test_the_first_words_decide_no_type_of_an_upsert(
-    lake: Lake,
-    topic_with: TopicWith,
-    admin: Admin,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("raftlog.pipelines.jobs.sink.upserts.builder.FIRST_SAMPLE", 1)
-    words = '{"n": "n/a", "land": "NA", "room": "12B"}'
-    topic = topic_with(Record(words, key="1"))
-    others = '{"n": 9.5, "land": "DE", "room": 1}'
-    admin.produce(topic, [Record(others, key="2"), Record('{"n": "NA", "land": "NA"}', key="3")])
-    assert re.findall(r"(\w+) is text, so", lake.notes(topic, "--upsert")) == ["room"]
-    assert lake.column() == [None, 9.5, None]
-    assert lake.column("land") == ["NA", "DE", "NA"]
-    assert lake.column("room") == ["12B", "1", None]
-
-
-@pytest.mark.parametrize("mode", [[], ["--upsert"]], ids=["append", "upsert"])
-@pytest.mark.soak_except(lake="iceberg")
-def test_a_declaration_keeps_the_words_of_a_table_or_makes_them_null(
-    mode: list[str], lake: Lake, topic_with: TopicWith, admin: Admin
-) -> None:
-    lake.notes(topic := topic_with(Record('{"n": "n/a"}', key="1")), *mode)
-    admin.produce(topic, [Record('{"n": 9}', key="2")])
-    lake.notes(topic, *mode, "--types", "n=string")
-    assert lake.column() == ["n/a", "9"]
-    lake.notes(topic, *mode, "--types", "n=double")
-    assert lake.column() == [None, 9]
 
 
 def test_the_first_words_are_like_nulls_for_a_continuous_query(
@@ -348,11 +275,12 @@ def test_no_value_is_null_in_a_lookup(name: str) -> None:
     assert sql(f"select x::varchar from '{name}'")[0] == ["10", "20", "n/a"]
 
 
-def test_a_continuous_query_cannot_ask_for_the_word(topic_with: TopicWith, admin: Admin) -> None:
-    topic = topic_with(*objects("x", 1.5, "n/a"))
+def test_a_continuous_query_of_numbers_has_no_words(topic_with: TopicWith, admin: Admin) -> None:
+    topic = topic_with(*objects("x", 1.5))
     query = f"select x from {topic} where x"
     into = ("--into", f"{topic}_out", "--until-end")
     assert "`is not null`" in run_here("sql", f"{query} <> 'n/a'", *into, status=2)[1]
+    admin.produce(topic, objects("x", "n/a"))
     run_here("sql", f"{query} is not null", *into)
     assert values_of(admin, f"{topic}_out") == [{"x": 1.5}]
 

@@ -29,7 +29,6 @@ from raftlog.base.extras import require_version
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.connection.progress import OnProgress
 from raftlog.clients.records.record_reader.reader import Events
-from raftlog.clients.records.schemas.declared_types import text_of_place
 from raftlog.pipelines.job_state.results import has_versions
 
 from .. import SAMPLE_DEFAULT
@@ -41,18 +40,17 @@ from ..conditions import cut_for
 from ..confinement import confine
 from ..declared import Wanted, wanted_by_topic
 from ..duckdb_types import check_exportable, with_json
-from ..formats.misfits import declaration_of
 from ..formats.nested_casts import cast_rows
 from ..late_values import LateValues, ReadAgain
 from ..query_thread import QueryThread
 from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..scan import count_of
 from ..table import Cut, Misfits, TopicTable, progress_of
-from ..text_numbers import NumbersInText, TextNumber
-from ..usual_types import respelled
+from ..text_numbers import NumbersInText, TextNumber, as_text_warning, with_one_spelling
 from . import text as sql_text
 from .captured.queries import Captured
 from .csv import FileView, with_bignums_as_text
+from .nested import replacements
 from .other_answers import declaration_warnings, refuse_lacking_children, zone_of_databases
 from .overflow import (
     HELD_BYTES_MAX,
@@ -95,9 +93,9 @@ NO_COLUMN: Final = re.compile(
     r"|Could not find key|Column .* (not found|does not exist)|No matching columns"
     r"|Cannot extract field)"
 )
-NEEDS_TEXT: Final = re.compile(
-    r"(Binder Error: No function matches|Conversion Error: Could not convert string)"
-    r".*(BIGINT|INT64|DOUBLE|DECIMAL|BOOL)"
+WRONG_TYPE: Final = re.compile(
+    r"Binder Error: (No function matches|Cannot (compare|mix))"
+    r"|Conversion Error: Could not convert string"
 )
 NO_EXTENSION: Final = re.compile(r"(.* exists in the \w+ extension)\.\n")
 
@@ -401,9 +399,6 @@ def _prepare(
     for name, dataset in zip(names, opened, strict=True):
         scans.operands.choose(name, dataset.table.computed_schema, tables.uses, widened)
         _check_text(dataset.table, tables.uses.of_table(name), wanted[name], scans.warn)
-        for place, usual in dataset.table.usual_types.items():
-            if usual.is_in_result and request.is_saved and not isinstance(usual, TextNumber):
-                scans.warn(f"{name}: {usual.warning_for_copy(place, wanted[name].option)}")
     return text
 
 
@@ -421,15 +416,14 @@ def _register(
 
 def _with_numbers(database: Any, dataset: TopicDataset) -> Any:
     """Convert the columns of numbers in strings that need one type in the whole query."""
-    replaced = []
-    for (name, *inner), usual in dataset.table.usual_types.items():
-        if isinstance(usual, TextNumber) and usual.form == "number" and not inner:
+    conversions = {}
+    for place, usual in dataset.table.usual_types.items():
+        if isinstance(usual, TextNumber) and usual.form == "number":
             usual.may_narrow = True
-            column = sql_text.quoted_name(name)
-            replaced.append(f"{usual.number_of(column)} as {column}")
-    if not replaced:
+            conversions[place] = usual.as_computed
+    if not conversions:
         return dataset
-    return database.from_arrow(dataset).project(f"* replace ({', '.join(replaced)})")
+    return database.from_arrow(dataset).project(replacements(conversions))
 
 
 def _check_text(
@@ -437,16 +431,10 @@ def _check_text(
 ) -> None:
     """Refuse numbers that stay text although the query compares them. Warn if it may."""
     for place, usual in table.usual_types.items():
-        if isinstance(usual, TextNumber):  # It has refused the query if it had to.
-            continue
-        if usual.form == "text" and name_in_query(place) in uses.compared:
+        if usual.form == "text" and usual.is_compared and not usual.is_text:
             raise NumbersInText(table.topic.name, place, wanted.option)
-        if usual.form == "text":
-            fix = wanted.option(declaration_of(place, pa.float64()))
-            warn(
-                f"{table.topic.name}: {text_of_place(place)} is text, "
-                f"so its numbers may be compared as text; {fix} makes numbers"
-            )
+        if usual.form == "text" and uses.may_compare(name_in_query(place)):
+            warn(as_text_warning(table.topic.name, place))
 
 
 def _check_time_zone(database: Any, warn: Callable[[str], None]) -> None:
@@ -545,9 +533,9 @@ class Scans(Events):
             if OVERFLOW.search(reason):
                 self._misfits = []  # Their count is incomplete, and the next attempt has its own.
                 raise Overflow(reason, self.operands.most_extreme(reason)) from None
-            may_be_late = NEEDS_TEXT.match(reason) or NO_COLUMN.match(reason)
+            may_be_late = WRONG_TYPE.match(reason) or NO_COLUMN.match(reason)
             if self.is_guessing and self._late.may_restart and may_be_late:
-                # The sample may have missed the text or the field. A last attempt checks all
+                # The sample may have missed a type or the field. A last attempt checks all
                 # records first.
                 self._misfits = []
                 self._late.forbid_restarts()
@@ -648,9 +636,9 @@ def _with_one_spelling(
     batch: pa.RecordBatch, table: TopicTable, columns: Sequence[str]
 ) -> pa.RecordBatch:
     for place, usual in table.usual_types.items():
-        if usual.has_spellings and place[0] in columns:
+        if usual.is_json and place[0] in columns:
             index = batch.schema.get_field_index(place[0])
-            batch = batch.set_column(index, place[0], respelled(batch[index], place[1:], usual))
+            batch = batch.set_column(index, place[0], with_one_spelling(batch[index], place[1:]))
     return batch
 
 
