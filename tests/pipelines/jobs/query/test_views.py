@@ -84,7 +84,9 @@ def test_a_view_follows_updates_deletes_and_types(pipeline: Pipeline, option: st
         pipeline.send(row(1, who="b", n=1.5, x={"unused": 1}), row(3))
         view.expect(("a", 2), ("b", 1.5))
         pipeline.send(row(4, who="a", n="many"), row(5, who="a", n=1))
-        view.expect(("a", 3), ("b", 1.5))
+        view.wait_for(lambda: '"many" in n' in str(pipeline.warnings))
+        pipeline.send(row(4, who="a", n="7"))
+        view.expect(("a", 10), ("b", 1.5))
         pipeline.send(*map(row, range(6)))
         view.expect()
 
