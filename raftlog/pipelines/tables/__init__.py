@@ -26,7 +26,7 @@ misspellings.py    finds declared names that are probably misspelt
 origin.py          finds the schema of each key or value
 decoding.py        decodes keys or values into the columns
 text_numbers.py    lets a query compute with the numbers in a column of text or JSON
-usual_types.py     the type of those numbers, and how a query has used them
+traced_types.py    the type of those numbers, and how a query has used them
 late_values.py     reads again if a value after the sample needs another type
 versions.py        refuses a job that would append or count the versions of rows
 split_keys.py      finds keys that are in several partitions, for `latest`

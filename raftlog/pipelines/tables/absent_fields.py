@@ -20,8 +20,8 @@ from raftlog.clients.records.formats.problems import VALUES_MAX, BeyondLimit, Mi
 from raftlog.clients.records.formats.values import parsed
 from raftlog.clients.registry.formats.avro_types import AvroField, AvroType
 
-from .decoding import kind_of
 from .formats.types import LISTS, Type, is_one_of
+from .origin import kind_of
 
 type Place = tuple[str | int, ...]  # The names and indexes that lead to a field.
 # The arguments are the place of a field, and the object that has the field.

@@ -37,11 +37,8 @@ from .formats.shapes import (
     same,
     struct_shape,
 )
-from .formats.summary import Summary
 from .formats.types import MIXED, NO_FIELDS, VALUE, Type, stored, struct_of
-from .origin import DECLARED, Origin, last_headers
-from .origin import kind_of as kind_of
-from .origin import shape_of as shape_of
+from .origin import DECLARED, Origin, kind_of, last_headers
 from .typed_records import TYPES_HEADER, types_in, with_bytes
 
 SCHEMAS_KEPT_MAX: Final = 100
@@ -161,19 +158,6 @@ class Decoder:
         for index in self._time_columns:
             columns[index] = self._within_sql(columns[index], self.type[index].name, reasons)
         return columns, reasons
-
-    def summary_of(self, raw: pa.RecordBatch) -> Summary:
-        """Summarise the fields of those records that are plain JSON, or have a JSON Schema."""
-        objects = []
-        for schema_id, _, payloads in self._origin.groups(raw):
-            values = []
-            if schema_id is None and not self._is_whole:
-                values = decoded_values(parsed, payloads)
-            elif schema_id is not None:
-                with suppress(Unconvertible):
-                    values = json_schema_fields(self._origin, schema_id, payloads)
-            objects += [value for value in values if type(value) is dict]
-        return Summary.of(objects)
 
     def first_with_schema(self, raw: pa.RecordBatch) -> int | None:
         """Return the index of a record that names a schema, if there is one."""
@@ -343,15 +327,6 @@ def null_word_warner(topic: str, warn: Callable[[str], None]) -> Callable[[str],
     return lru_cache(WARNINGS_KEPT_MAX)(
         lambda reason: warn(f"{topic}: a value {reason}; the topic keeps the original")
     )
-
-
-def json_schema_fields(origin: Origin, schema_id: SchemaId, payloads: pa.BinaryArray) -> list[Any]:
-    """Return the fields of each record if this is a JSON Schema. Raises Unconvertible."""
-    schema = origin.format(schema_id)
-    if kind_of(schema) != "JsonSchema":
-        return []
-    values = decoded_values(partial(origin.value_of, schema_id), payloads)
-    return values if origin.is_spread(shape_of(schema).type) else [{VALUE: each} for each in values]
 
 
 def decoded_values(decode: Callable[[bytes], Any], payloads: pa.BinaryArray) -> list[Any]:

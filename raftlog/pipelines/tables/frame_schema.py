@@ -19,10 +19,10 @@ from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.schemas.codec import Schema
 
 from .columns import OF_RECORD
-from .decoding import kind_of
 from .formats.nested_casts import cast_array
 from .formats.types import DEPTH_MAX, FIELDS_MAX, Type
 from .frame_values import avro_names, from_stored, to_stored
+from .origin import kind_of
 
 PROPERTY: Final = "raftlog.frame"
 VERSION: Final = 1

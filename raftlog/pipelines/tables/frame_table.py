@@ -17,10 +17,10 @@ import pyarrow.compute as pc
 from pyarrow import types
 
 from .columns import ERROR, OF_RECORD, RAW_VALUE
-from .decoding import kind_of
 from .formats.types import Type, integers_of
 from .frame_schema import CONVERSION_ERRORS, template_of
 from .frame_values import avro_names, from_stored, to_stored, with_categories
+from .origin import kind_of
 from .table import TopicTable
 
 # The prefix of the metadata key of a Polars Enum. Such a column can't get more categories.

@@ -19,12 +19,12 @@ from raftlog.clients.records.schemas.codec import Schema
 from raftlog.clients.registry.formats.avro_types import AvroType
 
 from .avro_numbers import is_beyond_arrow, with_json_numbers
-from .decoding import shape_of
 from .files import READ_ROWS, read_parquet
 from .formats.avro import wide_decimal_of
 from .formats.nested_casts import cast_array
 from .formats.shapes import Columns, struct_shape
 from .formats.types import JSON, VALUE, Type
+from .origin import shape_of
 from .pandas_index import with_index
 
 

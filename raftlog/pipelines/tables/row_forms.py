@@ -15,7 +15,7 @@ from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.schemas.codec import Part, SchemaId, Unconvertible
 
 from .absent_fields import Cell, as_absent, with_defaults, without_later_fields
-from .decoding import kind_of
+from .origin import kind_of
 from .targets import Target, Texts
 
 if TYPE_CHECKING:

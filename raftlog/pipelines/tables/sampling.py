@@ -27,7 +27,7 @@ from raftlog.clients.records.schemas.registry_access import HiddenRegistry
 
 from .cursor import as_text
 from .declared import Declared
-from .decoding import Decoder, Reasons, decoded_values, json_schema_fields, null_word_warner
+from .decoding import Decoder, Reasons, decoded_values, null_word_warner
 from .formats.connect_decimals import places_of_decimals
 from .formats.evolution import Renaming, evolved_type, renamings_between
 from .formats.json_values import surely_fit
@@ -292,8 +292,11 @@ class Survey:
                 name: None for names in decoded_values(schema.names_in, payloads) for name in names
             }
             self._add_times(schema_id, payloads)
-        values = json_schema_fields(self._origin, schema_id, payloads)
-        self.summary |= Summary.of([value for value in values if type(value) is dict])
+        elif kind_of(schema) == "JsonSchema":
+            values = decoded_values(partial(self._origin.value_of, schema_id), payloads)
+            if not self._origin.is_spread(shape_of(schema).type):
+                values = [{VALUE: each} for each in values]
+            self.summary |= Summary.of([value for value in values if type(value) is dict])
 
     def _add_times(self, schema_id: SchemaId, payloads: pa.BinaryArray) -> None:
         """Sample the Timestamps of Protobuf. Decoding is slow, so skip schemas without one."""

@@ -38,7 +38,7 @@ from .formats.types import VALUE, item_width_max
 from .late_values import ReadAgain
 from .scan import Chunk, Offsets, Scanner, Topic, chunk_limits, count_of
 from .split_keys import SplitKeys
-from .usual_types import UsualType
+from .traced_types import TracedType
 
 # From the year 1 to 9999. Python and many databases support no other years.
 TIMES_MS: Final = range(-62_135_596_800_000, 253_402_300_800_000)
@@ -74,7 +74,7 @@ class TopicTable:
         *,
         keys: Decoder,
         values: Decoder,
-        numbers: Mapping[Place, UsualType] = {},
+        numbers: Mapping[Place, TracedType] = {},
     ) -> None:
         """`numbers` are the types with which SQL computes, for fields of text or JSON."""
         self.topic = topic
@@ -105,19 +105,10 @@ class TopicTable:
         self.rows_max, self.part_bytes = chunk_limits(len(self.schema), width)
 
     @property
-    def usual_types(self) -> dict[Place, UsualType]:
+    def traced_types(self) -> dict[Place, TracedType]:
         """The types with which SQL computes, for fields of text or JSON."""
         names = dict(zip(self._values.type.names, self._fields, strict=True))
         return {(names[at[0]], *at[1:]): each for at, each in self._numbers.items()}
-
-    @property
-    def computed_schema(self) -> pa.Schema:
-        """The schema in which the numbers that a query computes with have their own types."""
-        return self.schema
-
-    def narrowed(self) -> TopicTable:
-        """Return a table whose fields have the forms of their usual types. It replaces this one."""
-        return self
 
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
         """Yield the rows in the order of each partition.

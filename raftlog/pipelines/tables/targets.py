@@ -15,10 +15,10 @@ from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.formats.problems import Mismatch
 
 from .columns import OF_RECORD, ORIGINAL_NAME, TOMBSTONE, WHOLE_VALUE
-from .decoding import kind_of, shape_of
 from .formats.types import BYTES, JSON, TEXTS, UNKNOWN, VALUE, Type, is_one_of
 from .frame_schema import check_fits, stored_batch, template_of
 from .json_texts import json_objects
+from .origin import kind_of, shape_of
 from .rows import json_rows, json_values
 
 # For each width of float: the number of bits up to which it stores integers exactly.

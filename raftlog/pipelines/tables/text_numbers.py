@@ -25,7 +25,7 @@ from .formats.simple_values import SPELLED_NUMBER
 from .formats.summary import NOTHING, NUMBERS, SPELLING_NUMBERS, STRINGS, Form, Summary
 from .formats.types import DECIMAL_DIGITS_MAX, JSON, MIXED, Type
 from .query_uses import TableUses, name_in_query
-from .usual_types import UsualType
+from .traced_types import TracedType
 
 DOUBLE: Final = f"{SPELLED_NUMBER.pattern}|NaN|-?Infinity"
 
@@ -48,10 +48,9 @@ def as_text_warning(table: str, place: Place) -> str:
 
 
 @dataclass(eq=False)
-class TextNumber(UsualType):
+class TextNumber(TracedType):
     """A field of text or JSON whose summary has numbers."""
 
-    may_narrow: bool = False  # True if the reader can make it a number in the whole query.
     problem: str = ""  # The refusal of a query that would compare its numbers as text.
     misfit: str = ""  # What follows a value that is no number, in its error.
 

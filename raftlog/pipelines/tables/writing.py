@@ -31,10 +31,11 @@ from raftlog.clients.records.text.record_types import (
     records_in,
 )
 
-from .columns import KEY, OF_RECORD, PARTITION, RAW_VALUE, TIMESTAMP, TOMBSTONE
-from .decoding import kind_of
+from .columns import ERROR, KEY, OF_RECORD, PARTITION, RAW_VALUE, TIMESTAMP, TOMBSTONE
+from .formats.respelling import corrected
 from .formats.types import UNKNOWN, VALUE
 from .frame_schema import derive_schema
+from .origin import kind_of
 from .protobuf_nulls import lost_null
 from .record_columns import RecordParts, parts_of
 from .row_forms import RowForms, Versions
@@ -48,8 +49,8 @@ ROWS_PER_STEP: Final = 4096  # Only this many rows are Python objects at a time.
 # The stored values of other extension types may mean anything.
 EXTENSIONS: Final = ("arrow.json", "arrow.uuid")
 RAW_VALUE_WINS: Final = (
-    f"rows with a {RAW_VALUE} are sent with these bytes, and changes to their fields are lost; "
-    "set it to null in a row that you correct"
+    f"rows that do not fit have a {RAW_VALUE}. They are sent with these bytes, and changes to "
+    "their fields are lost; set it to null in a row that you correct"
 )
 
 type Contents = Sequence[bytes | None]  # The key or the value of each row.
@@ -231,7 +232,8 @@ class Rows:
         )
         parts = self._parts_of(batch, warn)
         if not set(batch.schema.names).issubset(OF_RECORD) and _has_any(parts.raw_values):
-            warn(RAW_VALUE_WINS)
+            raw_values = self._raw_values(batch, parts.raw_values, warn, has_schema=bool(versions))
+            parts = parts._replace(raw_values=list(raw_values))
         forms = {"key": keys, "value": values}
         rows = range(len(batch))
         sent_keys, lines, as_bytes = self._contents(keys.texts.rows, values.texts.rows, parts)
@@ -249,6 +251,25 @@ class Rows:
         if has_other_forms:
             columns["other_forms"] = [partial(_other_forms, forms, row) for row in rows]
         return _Step(columns, min(self._problems(lines, parts), key=itemgetter(0), default=None))
+
+    def _raw_values(
+        self,
+        batch: pa.RecordBatch,
+        kept: Contents,
+        warn: Callable[[str], None],
+        *,
+        has_schema: bool,
+    ) -> Iterator[bytes | None]:
+        """Yield the bytes to send. In a row that fits, they only tell how values were written."""
+        rows = Target().values(batch, self.stream.schema).rows
+        errors = batch[ERROR].to_pylist() if ERROR in batch.schema.names else [None] * len(batch)
+        for record, row, error in zip(kept, rows, errors, strict=True):
+            if record and row and not isinstance(error, str) and (found := corrected(record, row)):
+                yield None if has_schema else found
+                continue
+            if record is not None:
+                warn(RAW_VALUE_WINS)
+            yield record
 
     def _parts_of(self, batch: pa.RecordBatch, warn: Callable[[str], None]) -> RecordParts:
         parts = parts_of(batch, warn)

@@ -197,6 +197,5 @@ def test_an_export_starts_again(command: str, topic_with: TopicWith, tmp_path: P
 def test_a_copy_has_the_same_values(values: list[Any], topic_with: TopicWith, admin: Admin) -> None:
     table = read(topic_with(*objects("x", *values)))
     assert table["x"].null_count == 0
-    with pytest.warns(RuntimeWarning, match="sent with these bytes"):
-        write(copy := topic_with(), table)
+    write(copy := topic_with(), table)
     assert [json.loads(record.value or b"")["x"] for record in admin.consume(copy)] == values

@@ -15,6 +15,7 @@ from raftlog.base.text.exact_json import loads
 from raftlog.pipelines.tables.formats.rule import Change, Field, Source, decide, type_for
 from raftlog.pipelines.tables.formats.summary import Summary
 from raftlog.pipelines.tables.formats.types import JSON, UNKNOWN
+from raftlog.pipelines.tables.writing import Rows
 from tests.pipelines.tables import messy_streams as messy
 from tests.pipelines.tables.messy_streams import exact_sum, number_of, parsed, streams
 from tests.pipelines.tables.readers import Readers
@@ -34,6 +35,22 @@ def test_summaries_merge_like_sets(first, second, third):
     assert a | b == b | a == summary_of(first + second)
     assert (a | b) | c == a | (b | c)
     assert a | a == a == Summary.from_json(json.loads(json.dumps(a.to_json())))
+
+
+doubles = st.floats(allow_nan=False, allow_infinity=False) | st.decimals(-999, 999, places=2).map(
+    float
+)
+in_quotes = (st.integers(-(2**64), 2**64) | st.decimals(-(10**9), 10**9, places=8)).map(str)
+
+
+@given(st.one_of(*(st.lists(each, min_size=2) for each in (doubles, in_quotes))))
+@example([0.5, 0.25, 12.5, 0.1 + 0.2, 0.01 + 0.02 + 0.003])
+@example(["9007199254740992", "9007199254740993", str(2**63 - 1), str(2**63), "1.5", "1.50"])
+def test_cells_have_the_summary_of_their_values(values):
+    summary = summary_of([json.dumps(values[0])])
+    for count, value in enumerate(values[1:], 2):
+        summary = summary.with_cells(pa.array([value]))
+        assert summary == summary_of(map(json.dumps, values[:count]))
 
 
 def test_a_summary_of_a_later_version_is_refused():
@@ -129,6 +146,20 @@ def test_every_reader_gives_the_same_values(tmp_path_factory, records, chunk_row
         assert table["_error"].null_count == len(records)
 
 
+@given(streams())
+@example(['{"v": "n/a", "w": 1}', '{"v": "12.50", "w": "12B"}', '{"v": 1.50, "w": 2}'])
+def test_written_rows_have_the_original_values_unless_their_cells_have_changed(records):
+    def written(table):
+        rows = Rows(table.to_reader(), None, warn=pytest.fail)
+        return [without_nulls(parsed(each.value)) for each in rows.records()]
+
+    table = Readers(*records).read()
+    expected = [without_nulls(parsed(each)) for each in records]
+    assert written(table) == expected
+    masked = table.set_column(table.schema.get_field_index("v"), "v", [["***"] * len(table)])
+    assert written(masked) == [each | {"v": "***"} for each in expected]
+
+
 def numbers_and_words(records):
     numbers = []
     words = {}
@@ -191,8 +222,23 @@ def test_a_continuous_query_computes_as_python_does(records, chunk_rows, first_c
 
 
 @settings(max_examples=settings().max_examples // 2)
-@given(streams(), SIZES, SIZES)
-def test_a_continuous_query_that_computes_nothing_sets_no_record_aside(records, chunk_rows, first):
+@given(streams(), SIZES, SIZES, st.sampled_from(["", "order by v"]))
+def test_a_continuous_query_that_computes_nothing_sets_no_record_aside(
+    records, chunk_rows, first, order
+):
     topic = Readers(*records, chunk_rows=chunk_rows)
-    rows, failures = topic.followed("select v from t", first_count=first)
+    rows, failures = topic.followed(f"select v from t {order}", first_count=first)
     assert (len(rows), failures) == (len(records), {})
+
+
+def test_a_continuous_query_sorts_a_late_word_after_the_numbers():
+    topic = Readers.of(100, "12B", 9, 20.5, chunk_rows=1)
+    text = "select _offset n from t order by v"
+    assert topic.followed(text) == (topic.sql(text), {})
+    assert topic.column(text) == [2, 3, 0, 1]
+
+
+def test_a_condition_takes_booleans_among_numbers():
+    topic = Readers.of(True, 0, 1, False, "n/a")
+    assert topic.column("select _offset from t where v") == [0, 2]
+    assert topic.column("select _offset from t where not v") == [1, 3]

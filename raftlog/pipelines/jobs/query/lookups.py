@@ -100,7 +100,7 @@ class Lookups:
             self._check_zone(table)
             self._query.use_meanings(table.topic.name, table.content.meanings)
             self._query.use_table(
-                table.topic.name, table.content.rows, table.schema, table.content.usual_types
+                table.topic.name, table.content.rows, table.schema, table.content.traced_types
             )
         is_changed |= self._query.refresh_files()
         problems = [self._query.file_problem, *(table.find_problem() for table in self.tables)]

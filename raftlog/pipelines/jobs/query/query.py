@@ -63,7 +63,7 @@ from raftlog.pipelines.tables.sql.tables import (
     views_of_files,
 )
 from raftlog.pipelines.tables.text_numbers import TextNumber
-from raftlog.pipelines.tables.usual_types import UsualType
+from raftlog.pipelines.tables.traced_types import TracedType
 
 from . import syntax
 from .file_versions import QUIET_S, SHORT_QUIET_S, is_overwritten, is_unfinished, versions_of
@@ -139,7 +139,7 @@ class Query:
         self._table_rows: dict[str, pa.Table] = {}  # They are empty, and only tell the columns.
         self._stored: dict[str, StoredRows] = {}
         self.bind_count = 0  # After another `bind`, the same tables may give other rows.
-        self._usual_types: dict[str, Mapping[Place, UsualType]] = {}
+        self._traced_types: dict[str, Mapping[Place, TracedType]] = {}
         # The warnings of another meaning. They hold until the next `bind`, so reports keep them.
         self.notes: dict[str, None] = {}
         self._warn_once = cache(warn)
@@ -325,17 +325,17 @@ class Query:
         name: str,
         rows: StoredRows,
         columns: pa.Schema,
-        usual_types: Mapping[Place, UsualType],
+        traced_types: Mapping[Place, TracedType],
     ) -> None:
         """Set where the rows of one of the `tables` are, and the columns that the query sees."""
         self.is_bound = (
             self.is_bound
             and columns == self._table_rows[name].schema
-            and _traits_of(usual_types) == _traits_of(self._usual_types[name])
+            and _traits_of(traced_types) == _traits_of(self._traced_types[name])
         )
         self._table_rows[name] = empty_table(columns)
         self._stored[name] = rows
-        self._usual_types[name] = usual_types
+        self._traced_types[name] = traced_types
         if not self.is_bound:
             self._register_stored(name)
 
@@ -420,16 +420,16 @@ class Query:
         self._warn_once(warning)
 
     def _warn_of_doubles(self) -> None:
-        for table, usual_types in self._usual_types.items():
-            for place, usual in usual_types.items():
-                if usual.is_computed and place in self._captured.meanings.get(table, ()):
+        for table, traced_types in self._traced_types.items():
+            for place, traced in traced_types.items():
+                if traced.is_computed and place in self._captured.meanings.get(table, ()):
                     self._captured.warn(doubles_warning(table, place[0]))
 
     def _check_numbers(self) -> None:
         """Refuse to give other results than an earlier release did for numbers in strings."""
         for table in self._table_rows if self._way_to_numbers else ():
-            for place, usual in self._usual_types[table].items():
-                if isinstance(usual, TextNumber) and usual.is_used and not usual.has_words:
+            for place, traced in self._traced_types[table].items():
+                if isinstance(traced, TextNumber) and traced.is_used and not traced.has_words:
                     raise InvalidArgument(
                         f"the query has compared the numbers in {text_of_place(place)} of {table} "
                         f"as text; {self._way_to_numbers}"
@@ -466,31 +466,31 @@ class Query:
             database.execute(f"create or replace table {view.schema}_rows as {view.query}")
         return [view._replace(query=f"from {view.schema}_rows") for view in views]
 
-    def bind(self, columns: pa.Schema, numbers: Mapping[Place, UsualType] | None = None) -> None:
+    def bind(self, columns: pa.Schema, numbers: Mapping[Place, TracedType] | None = None) -> None:
         """Check the query with these columns of the topic, and set the `schema` of its rows.
 
         `numbers` are the stream's fields of numbers in strings. They hold for later calls too.
         """
         if numbers is not None:
-            self._usual_types[self.topic] = numbers
-        of_stream = self._usual_types.get(self.topic, {})
+            self._traced_types[self.topic] = numbers
+        of_stream = self._traced_types.get(self.topic, {})
 
         def register() -> dict[str, list[Column]]:
             self._database.register(self.topic, empty_table(columns))
             of_topic = {self.topic.lower(): columns_of(columns.names, of_stream)}
             of_tables = {
-                name.lower(): columns_of(rows.column_names, self._usual_types[name])
+                name.lower(): columns_of(rows.column_names, self._traced_types[name])
                 for name, rows in self._table_rows.items()
             }
             return register_views(self._database, self._views) | of_topic | of_tables
 
-        usual_types = {view.file: view.usual_types for view in self._views} | self._usual_types
+        traced_types = {view.file: view.traced_types for view in self._views} | self._traced_types
         self.notes = {}
         with _own_errors(self._missing_column_help):
             self._text = converted_text(
                 self._database,
                 self._text_with_views(),
-                usual_types,
+                traced_types,
                 register,
                 self._tables.uses,
                 self._captured,
@@ -802,8 +802,8 @@ class Query:
         return cast_rows(rows, self.schema)
 
 
-def _traits_of(usual_types: Mapping[Place, UsualType]) -> object:
-    return {at: (each.name, each.has_words, each.is_text) for at, each in usual_types.items()}
+def _traits_of(traced_types: Mapping[Place, TracedType]) -> object:
+    return {at: (each.name, each.has_words, each.is_text) for at, each in traced_types.items()}
 
 
 def _memory_limit(options: Options) -> int:

@@ -111,7 +111,7 @@ class Source:
             for place in captured_columns(fields).difference(self.types.gone or ())
             if self._uses.names(fields, place)
         ]
-        as_json = (place for place, each in simple_types(fields) if each == JSON)
+        as_json = {place for place, each in simple_types(fields) if each == JSON} - self.types.mixed
         passed_on = {place for place in as_json if not self._uses.names(fields, place)}
         # The target's readers must guess the types of these fields.
         self.untyped = frozenset(map(name_in_query, passed_on | self.types.undecided))

@@ -55,6 +55,8 @@ class SourceTypes(NamedTuple):
     # The fields of text or JSON that the query converts. Releases before 0.9.0 did not say, and
     # compared numbers in strings as text.
     summaries: Mapping[Place, Summary] | None = {}
+    # These fields have become JSON. The headers of earlier results may name another type for them.
+    mixed: Places = frozenset()
 
     @classmethod
     def of(cls, text: str) -> SourceTypes:
@@ -67,6 +69,7 @@ class SourceTypes(NamedTuple):
             msgspec.json.decode(schema.metadata.get(b"undecided", b"[]"), type=Places),
             msgspec.json.decode(schema.metadata.get(b"gone", b"null"), type=Places | None),
             _summaries_in(schema.metadata),
+            msgspec.json.decode(schema.metadata.get(b"mixed", b"[]"), type=Places),
         )
 
     @property
@@ -76,6 +79,7 @@ class SourceTypes(NamedTuple):
             "forms": self.forms,
             "undecided": self.undecided,
             "gone": self.gone,
+            "mixed": self.mixed,
             "summaries": None if self.summaries is None else summaries,
         }
         metadata = {name: msgspec.json.encode(each, order="sorted") for name, each in facts.items()}

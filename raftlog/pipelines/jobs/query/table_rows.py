@@ -53,8 +53,8 @@ from raftlog.pipelines.tables.table import TopicTable
 from raftlog.pipelines.tables.text_numbers import (
     traits_of,
 )
+from raftlog.pipelines.tables.traced_types import TracedType
 from raftlog.pipelines.tables.unpacking import unpack
-from raftlog.pipelines.tables.usual_types import UsualType
 
 from .options import Options
 from .query import Query
@@ -81,7 +81,7 @@ class TableRows:
         self.rows = StoredRows(query.database, f"table {query.tables.index(topic.name)}")
         self._may_have_errors = False
         self.meanings: Meanings = {}
-        self.usual_types: Mapping[Place, UsualType] = {}
+        self.traced_types: Mapping[Place, TracedType] = {}
         self.deletes: list[pa.Table] = []  # The VERSIONS that `keep_newest` needs besides the rows.
         self.gone: set[str] = set()  # The columns that only earlier records have.
         self._client = client
@@ -204,7 +204,7 @@ class LatestRecords(TableRows):
             return False  # A stray value that was corrected must not decide a type.
         self._samples.append(raw)
         self._choice = choice
-        self.usual_types = choice.table.usual_types
+        self.traced_types = choice.table.traced_types
         return True
 
     def _choice_for(self, samples: Sequence[pa.RecordBatch]) -> Choice:
@@ -354,8 +354,8 @@ class ChangedRows(TableRows):
             # A declared column that the captured table lacks would be null in every row.
             if each.field in self._defined or not self._defined
         )
-        self.usual_types = {
-            (each.name,): UsualType("double") for each in used if each.arrow_kind == NUMERIC_TEXT
+        self.traced_types = {
+            (each.name,): TracedType("double") for each in used if each.arrow_kind == NUMERIC_TEXT
         } | dict(numbers)
         return layout._replace(columns=used)
 

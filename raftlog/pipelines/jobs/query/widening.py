@@ -1,8 +1,8 @@
 """Finds the types that hold both the earlier records of a source and some new ones.
 
-The one rule of formats/rule.py decides, and the stored types stand for the earlier values. Types
-only get wider, so a window can always be read again. A field that the query computes with keeps its
-numbers: a word there fails the computation, and its record is set aside.
+The one rule of formats/rule.py decides, and the stored types stand for the earlier values. If an
+earlier value needs more digits, reading its window again adds them. A field that the query computes
+with keeps its numbers: a word there fails the computation, and its record is set aside.
 """
 
 from __future__ import annotations
@@ -162,7 +162,7 @@ class Widening:
         for place, kind in simple_types(self.types.fields):
             is_mixed = kind != JSON and summary.at(place).is_mixed
             if is_mixed and not self._uses.needs_type(self.types.fields, place):
-                self._try_type(place, JSON)  # A field that is only passed on keeps its forms.
+                self._make_json(place)  # A field that is only passed on keeps its forms.
 
     def _widen(self, change: Change, summary: Summary) -> None:
         place, old, new = change
@@ -173,11 +173,13 @@ class Widening:
         if is_number(new):
             self._try_type(place, new)
         elif not self._uses.needs_type(self.types.fields, place):
-            self._try_type(place, JSON)
+            self._make_json(place)
         elif old == pa.string():
             self._try_type(place, MIXED)  # It also holds objects as text.
-        elif name not in self._by_name.operands and not self._by_name.may_compare(name):
-            self._try_type(place, JSON)  # The target's numbers must not become strings.
+        elif name not in self._by_name.operands and not self._by_name.has_unnamed:
+            # It is passed on, and perhaps sorted. The target's numbers must not become strings.
+            if self._make_json(place) and self._by_name.may_compare(name):
+                self._trace(place, summary)
         elif not (is_number(old) and self._by_name.may_compare(name)):
             if self._try_type(place, new) and is_traced(place, new, summary, self._by_name):
                 self._trace(place, summary)
@@ -191,6 +193,11 @@ class Widening:
                 f"choose one, as with {self._options.with_new(option)}"
             )
 
+    def _make_json(self, place: Place) -> bool:
+        if is_changed := self._try_type(place, JSON):
+            self.types = self.types._replace(mixed=self.types.mixed | {place})
+        return is_changed
+
     def _trace(self, place: Place, summary: Summary) -> None:
         self.types = self.types._replace(summaries={**(self.types.summaries or {}), place: summary})
 
@@ -200,7 +207,7 @@ class Widening:
         for place, needed in {each.place: each.needed for each in misfits}.items():
             current = type_at(self.types.fields, place)
             if not self._uses.needs_type(self.types.fields, place) and needed == MIXED:
-                self._try_type(place, JSON)
+                self._make_json(place)
             elif current != UNKNOWN and (is_number(needed) or not is_number(current)):
                 self._try_type(place, needed)
 

@@ -11,7 +11,6 @@ from functools import reduce
 from typing import Any
 
 import pyarrow as pa
-import pyarrow.compute as pc
 from msgspec import Raw
 from msgspec.structs import replace
 from pyarrow import types
@@ -19,7 +18,7 @@ from pyarrow import types
 from raftlog.base.text import exact_json
 from raftlog.pipelines.tables.columns import RAW_VALUE
 from raftlog.pipelines.tables.formats.places import parts_of
-from raftlog.pipelines.tables.formats.respelling import text_of_scalar
+from raftlog.pipelines.tables.formats.respelling import corrected, text_of_scalar
 from raftlog.pipelines.tables.formats.simple_values import DOUBLE_WHOLE_MAX
 from raftlog.pipelines.tables.formats.summary import Summary
 from raftlog.pipelines.tables.formats.types import JSON, UNKNOWN, Type, is_number
@@ -28,17 +27,16 @@ from raftlog.pipelines.tables.rows import json_values
 
 def records_of(rows: pa.Table, fields: Mapping[str, tuple[str, Type]]) -> pa.BinaryArray:
     """Return a JSON object for each row. `fields` has the column and the type of each field."""
-    kept = kept_bytes(rows)
-    is_exact = kept.is_null()
-    exact = rows.filter(is_exact)
-    objects: list[dict[str, Any]] = [{} for _ in range(len(exact))]
+    objects: list[dict[str, Any]] = [{} for _ in range(len(rows))]
     for field, (name, kind) in fields.items():
-        cells = json_values(exact[name].combine_chunks())
+        cells = json_values(rows[name].combine_chunks())
         is_plain = kind in (pa.string(), pa.int64(), pa.bool_())
         for found, cell in zip(objects, cells, strict=True):
             if cell is not None:
                 found[field] = cell if is_plain else _value_of(cell, kind)
-    return pc.replace_with_mask(kept, is_exact, pa.array(exact_json.dump_all(objects), pa.binary()))
+    pairs = zip(kept_bytes(rows).to_pylist(), exact_json.dump_all(objects), strict=True)
+    records = [row if kept is None else corrected(kept, row) or kept for kept, row in pairs]
+    return pa.array(records, pa.binary())
 
 
 def kept_bytes(rows: pa.Table) -> pa.BinaryArray:

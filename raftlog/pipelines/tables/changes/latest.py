@@ -22,7 +22,7 @@ from ..query_uses import name_in_query
 from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
 from ..table import Cut, TopicTable, within
 from ..text_numbers import TextNumber
-from ..usual_types import UsualType
+from ..traced_types import TracedType
 from .arrow_rows import convert_rows, table_of
 from .captured import by_field, checked_definition, columns_of, has_whole_snapshot
 from .change import (
@@ -77,7 +77,7 @@ class LatestRows(TopicTable):
         self._newest: list[Change] = []  # The last change with fields, for an empty table.
         self._kinds: dict[str, str] = {}  # The kind of each field, even of replaced rows.
         self._keyless_count = 0
-        self._usual_types: dict[Place, UsualType] = {}
+        self._traced_types: dict[Place, TracedType] = {}
         with closing(Scanner(client.session(), topic, events)) as scanner:
             for raw, _ in scanner.chunks(self._needed_offsets(cut)):
                 changes = self._parser.parse(within(raw, cut))
@@ -133,7 +133,7 @@ class LatestRows(TopicTable):
         kept = {name: kind for name, kind in self._kinds.items() if name in fields}
         layout = layout.declaring(kept | self._declared, Naming())
         texts = TextColumns(self.topic.name, wanted.uses, wanted.option)
-        self._usual_types |= texts.add(changes, layout)
+        self._traced_types |= texts.add(changes, layout)
         respell(changes, layout, null_word_warner(self.topic.name, events.warn))
         for change in changes:
             offset, error = self._errors.get((change.partition, change.key or ""), (None, None))
@@ -182,35 +182,14 @@ class LatestRows(TopicTable):
         rows = table_of(changes, layout)
         self.meanings = meanings_of(self.definition, layout, rows, {}, self._query)
         errors = pa.array([change.error for change in changes], pa.string())
-        rows = self._narrow_rows = rows.append_column(ERROR, errors)
         for column in layout.columns:
-            if column.arrow_kind == NUMERIC_TEXT:
-                self._compute_as_double(column.name)
-        return rows
-
-    def _compute_as_double(self, name: str) -> None:
-        """Let a query sort and compute with numbers that only text can hold."""
-        texts = self._narrow_rows[name].to_pylist()
-        numbers = pa.array([None if each is None else float(each) for each in texts], pa.float64())
-        index = self._narrow_rows.schema.get_field_index(name)
-        self._narrow_rows = self._narrow_rows.set_column(index, name, numbers)
-        self._usual_types[(name,)] = UsualType("double")
+            if column.arrow_kind == NUMERIC_TEXT:  # Only text holds these numbers.
+                self._traced_types[(column.name,)] = TracedType("double")
+        return rows.append_column(ERROR, errors)
 
     @property
-    def usual_types(self) -> dict[Place, UsualType]:
-        return self._usual_types
-
-    @property
-    def computed_schema(self) -> pa.Schema:
-        return self._narrow_rows.schema
-
-    def narrowed(self) -> TopicTable:
-        for (name,), usual in self._usual_types.items():
-            if usual.form == "number" and not isinstance(usual, TextNumber):
-                index = self.schema.get_field_index(name)
-                self._rows = self._rows.set_column(index, name, self._narrow_rows[name])
-        self.schema = self._rows.schema
-        return self
+    def traced_types(self) -> dict[Place, TracedType]:
+        return self._traced_types
 
     def _warn(self, changes: list[Change], events: Events) -> None:
         name = self.topic.name
@@ -226,8 +205,12 @@ class LatestRows(TopicTable):
 
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
         rows = self._rows
-        for (name,), usual in self._usual_types.items():
-            if usual.is_computed and usual.name == "double" and not isinstance(usual, TextNumber):
+        for (name,), traced in self._traced_types.items():
+            if (
+                traced.is_computed
+                and traced.name == "double"
+                and not isinstance(traced, TextNumber)
+            ):
                 events.warn(doubles_warning(self.topic.name, name))
         for batch in rows.to_batches(ROWS_MAX):
             yield Chunk(batch, {})

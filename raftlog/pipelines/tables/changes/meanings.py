@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from raftlog.clients.records.captured.definitions import ColumnDefinition, Definition
 from raftlog.clients.records.schemas.declared_types import ITEM, Place
 
-from ..usual_types import UsualType
+from ..traced_types import TracedType
 from . import kinds
 from .layout import ChangeLayout
 from .letter_case import CaseRule, case_rules_for, has_match
@@ -49,7 +49,7 @@ NAMES: Final = {
 
 
 @dataclass
-class Meaning(UsualType):
+class Meaning(TracedType):
     """The type that PostgreSQL gives to a column or an expression."""
 
     columns: tuple[str, ...] = ()  # The captured columns that the value comes from.

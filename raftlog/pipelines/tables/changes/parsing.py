@@ -400,7 +400,6 @@ class ChangeParser:
         literals |= {self._renamed.get(field, field) for field in literals}
         change.unavailable = tuple(field for field in fields if field not in literals)
         row |= dict.fromkeys(change.unavailable)
-        change.json = None  # Its row also has values of earlier records.
 
     def _guessed_plan(self, row: dict[str, Any], is_envelope: bool) -> Plan:
         return self._plan(None, None, is_envelope, (*row,), (*map(type, row.values()),))

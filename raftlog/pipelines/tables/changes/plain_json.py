@@ -23,7 +23,7 @@ from ..formats.json_values import json_shape
 from ..formats.misfits import null_word_reason
 from ..formats.respelling import respeller
 from ..formats.simple_values import SAFE_DIGITS
-from ..formats.summary import NOTHING, STRINGS, Form, Summary
+from ..formats.summary import NOTHING, Form, Summary
 from ..formats.types import JSON, UNKNOWN, Type, is_number
 from .arrow_rows import arrow_type
 from .change import PLAIN, Change
@@ -134,11 +134,6 @@ def is_newly_mixed(before: Summary, after: Summary, kind: Type) -> bool:
     return kind in (pa.string(), JSON) and after.is_mixed and not before.is_mixed
 
 
-def stays_text(summary: Summary) -> bool:
-    """True if no further string can change the type, because one is a word, a code or a time."""
-    return bool(summary.forms & (STRINGS - rule.AMONG_NUMBERS))
-
-
 def _allows(change: rule.Change, *, can_decode: bool, converts_cells: bool) -> bool:
     """Without its bytes, a row has lost its words for no value, and the quotes of its numbers."""
     if can_decode or (is_number(change.old) and is_number(change.new)):
@@ -151,7 +146,7 @@ def _summary_of(values: list[Any], *, known: Summary, is_of_events: bool) -> Sum
     classes = set(map(type, values))
     found = NESTED if classes & {dict, list} else NOTHING
     skipped: set[type] = {dict, list, bytes}
-    if str in classes and (is_of_events or stays_text(known)):
+    if str in classes and (is_of_events or known.stays_text):
         skipped.add(str)
         is_word = any(type(each) is str and each not in NOT_FINITE_NAMES for each in values)
         found |= WORDS if is_word else Summary.of(["NaN"])

@@ -81,9 +81,11 @@ def _double_of(value: Any) -> float:
     text = bytes(value)
     if len(text) <= SAFE_DIGITS and not text.strip(b"-.0123456789"):  # The usual case is fast.
         return float(text)
-    number = exact_double(value)
     written = text.decode()
-    if written != repr(number) and isfinite(number) and Decimal(written) != Decimal(repr(number)):
+    if written == repr(number := float(written)):  # Most programs write the shortest digits.
+        return number
+    number = exact_double(value)
+    if isfinite(number) and Decimal(written) != Decimal(repr(number)):
         raise is_not(value, "double")
     return number
 

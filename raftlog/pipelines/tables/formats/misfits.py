@@ -132,8 +132,10 @@ def _candidates(current: Type, own: Type, value: Any) -> Iterator[Type]:
         yield from TIMESTAMPS
     elif is_number(current):
         # A declared type also takes a number in a string.
-        seen = Summary.of_type(current) | Summary.of([value])
-        yield from (current, number_type(seen) or current, pa.float64(), ROOMY_DECIMAL)
+        yield current
+        if not types.is_floating(current):  # The scale of doubles is not known here.
+            yield number_type(Summary.of_type(current) | Summary.of([value])) or current
+        yield from (pa.float64(), ROOMY_DECIMAL)
     elif current == pa.bool_():
         yield current
 

@@ -14,13 +14,18 @@ import pyarrow as pa
 from msgspec import Raw
 from pyarrow import types
 
-from raftlog.base.text.exact_json import text_of
-from raftlog.clients.records.formats.problems import Mismatch
-from raftlog.clients.records.formats.values import NOT_FINITE_NAMES, decimal_of, is_null_word
+from raftlog.base.text.exact_json import dumps, text_of
+from raftlog.clients.records.formats.problems import BeyondLimit, Mismatch
+from raftlog.clients.records.formats.values import (
+    NOT_FINITE_NAMES,
+    decimal_of,
+    is_null_word,
+    parsed,
+)
 from raftlog.clients.records.schemas.declared_types import ITEM
 
 from .places import Places, parts_of, within
-from .simple_values import SPELLED_NUMBER, exact_double
+from .simple_values import DOUBLE_WHOLE_MAX, SPELLED_NUMBER, exact_double
 from .types import DECIMAL_DIGITS_MAX, Type, is_number
 
 
@@ -94,3 +99,47 @@ def text_of_scalar(value: int | Raw | bool) -> str:
     zeros = len(digits) - len(significant) + int(exponent)
     shortest = Decimal(f"{'-' * sign}{significant}e{zeros}")
     return format(shortest, "e" if max(zeros, -exact.adjusted()) > DECIMAL_DIGITS_MAX else "f")
+
+
+def corrected(record: bytes, cells: bytes) -> bytes | None:
+    """Return the record that a row has kept, with the changes that its cells have had since.
+
+    `cells` is the row as JSON. So a value that somebody has masked, erased or corrected never comes
+    back. Return None unless both are JSON objects.
+    """
+    try:
+        values = parsed(record)
+        row = parsed(cells)
+    except Mismatch, BeyondLimit:
+        return None
+    if type(values) is not dict or type(row) is not dict:
+        return None
+    found = _as_written(row, values)
+    return record if found == values else dumps(found)
+
+
+def _as_written(cell: Any, value: Any) -> Any:
+    """Return the value if the cell is another form of it, and otherwise the cell."""
+    if type(cell) is type(value) is dict:
+        found = {name: _as_written(cell.get(name), value.get(name)) for name in value | cell}
+        return {
+            name: each
+            for name, each in found.items()
+            if each is not None or (name in value and value[name] is None)
+        }
+    if type(cell) is type(value) is list and len(cell) == len(value):
+        return list(map(_as_written, cell, value, strict=True))
+    if cell is None:
+        return value if is_null_word(value) else None
+    if type(value) is type(cell) is str or {type(value), type(cell)} - {str, int, Raw, bool}:
+        return cell
+    return value if _spellings_of(value) & _spellings_of(cell) else cell
+
+
+def _spellings_of(value: str | int | Raw) -> set[str]:
+    """Return the texts of a value in a column of text, and in one of doubles."""
+    text = text_of(value)
+    if not SPELLED_NUMBER.fullmatch(text):
+        return {text}
+    texts = [text, repr(float(text))] if abs(float(text)) < DOUBLE_WHOLE_MAX else [text]
+    return {text_of_scalar(Raw(each.strip().encode())) for each in texts}

@@ -1,8 +1,8 @@
 """The one rule for the types of JSON. It is pure: it reads neither a topic nor a table.
 
-A type depends only on the summary of the values, on the schemas and on the declarations. It never
-depends on the type that the field had before. The manual has the rule as a table, under "Types of
-plain JSON".
+A type depends only on the summary of the values, on the schemas and on the declarations. A guessed
+type never depends on the one that the field had before. The manual has the rule as a table, under
+"Types of plain JSON". The types of two schemas meet in `common_type` and in evolution.py.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Field(NamedTuple):
 
 
 class Change(NamedTuple):
-    """A field needs another type. A field's first type, as of a new one, replaces UNKNOWN."""
+    """A field needs another type. `old` is UNKNOWN if the field is new, or has had no value."""
 
     place: Place
     old: Type

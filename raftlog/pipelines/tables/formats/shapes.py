@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -330,11 +331,16 @@ class Columns:
 
     def column(self, field: pa.Field, values: Sequence[Any], problems: Problems) -> pa.Array:
         """Return one column, and add to the problems."""
-        found: list[Any] = [None] * len(values)
         convert: Convert = self._converters.get(field.name, _no_column)
+        count_cells = self._counters[field.name]
+        if count_cells is None:
+            with suppress(Mismatch):  # Usually all values fit, and then this loop is faster.
+                cells = [None if value is None else convert(value) for value in values]
+                return pa.array(cells, field.type)
+
+        found: list[Any] = [None] * len(values)
         respell = self._respellers[field.name]
         words: set[str] = set()
-        count_cells = self._counters[field.name]
         for index, value in enumerate(values):
             if value is None:
                 continue

@@ -18,6 +18,7 @@ from operator import or_
 from typing import Any, Final
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import Raw
@@ -57,6 +58,10 @@ from .types import (
 
 VERSION: Final = 1
 TOO_MANY_DIGITS: Final = DECIMAL_DIGITS_MAX + 1  # Digits are counted up to here.
+LONG_DIGITS_MAX: Final = 19
+SURE_LONG: Final = "0|[1-9][0-9]{0,17}|[1-8][0-9]{18}"
+DOUBLE_DIGITS_MAX: Final = 17  # No double needs more significant digits.
+EXACT_POWER_MAX: Final = 22  # A double holds the powers of ten up to this one.
 NANOSECONDS: Final = r"\.[0-9]{6}0*[1-9]"
 # It matches each word for no value and each name of a double, with any white space after it.
 MAY_BE_NULL: Final = rf"(?i:{'|'.join(map(re.escape, sorted(NULL_WORDS)))}|-?infinity)[\pZ\pC]*"
@@ -150,7 +155,7 @@ class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
         return _bounded(_merged(self, other, depth=0))
 
     def with_cells(self, cells: pa.Array) -> Summary:
-        """Add values that were decoded without a reason, for the type that this summary gives.
+        """Add cells that equal their JSON values, and have the type that this summary gives.
 
         It is much faster than `of`, and leads to the same types. It skips the fields that no value
         can change.
@@ -174,6 +179,11 @@ class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
         return replace(
             self, forms=self.forms | {Form.OBJECT}, fields=self.fields | {place[0]: part}
         )
+
+    @property
+    def stays_text(self) -> bool:
+        """True if no further string can change the type, because one is a word, code or time."""
+        return not self.forms.isdisjoint(STRINGS - QUOTED_NUMBERS - NO_VALUES)
 
     @property
     def is_mixed(self) -> bool:
@@ -306,7 +316,7 @@ def _of_integers(numbers: Sequence[int]) -> Summary:
 
 def _of_fractions(texts: set[str]) -> Summary:
     forms = {Form.FRACTION, Form.NOT_FINITE} if texts & NOT_FINITE_NAMES else {Form.FRACTION}
-    return _with_digits(forms, texts - NOT_FINITE_NAMES, counts_zeros=False)
+    return _of_numbers(forms, texts - NOT_FINITE_NAMES, counts_zeros=False)
 
 
 def _of_strings(texts: Iterable[str]) -> Summary:
@@ -314,10 +324,10 @@ def _of_strings(texts: Iterable[str]) -> Summary:
     for text in texts:
         by_form[form_of_string(text)].append(text)
     numbers = [text for form in (*QUOTED_NUMBERS, Form.CODE) for text in by_form.get(form, ())]
-    return _with_digits(by_form, numbers, counts_zeros=True)
+    return _of_numbers(by_form, numbers, counts_zeros=True)
 
 
-def _with_digits(forms: Iterable[Form], numbers: Iterable[str], *, counts_zeros: bool) -> Summary:
+def _of_numbers(forms: Iterable[Form], numbers: Iterable[str], *, counts_zeros: bool) -> Summary:
     """`counts_zeros` means that the zeros at the end of a fraction add to its scale."""
     whole_digits = scale = 0
     exceeds_long = exceeds_double = False
@@ -379,11 +389,10 @@ def _of_cells(cells: pa.Array, known: Summary, *, depth: int) -> Summary:
         return _of_form(Form.BOOLEAN)
     if kind == pa.int64():
         found = _of_integers(list(pc.min_max(cells).as_py().values()))
-        is_open = found.whole_digits > SAFE_DIGITS and not found.exceeds_double
-        return _of_integers(cells.drop_null().to_pylist()) if is_open else found
+        return _of_integers(cells.drop_null().to_pylist()) if _may_exceed_double(found) else found
     if kind == pa.float64():
         is_finite = pc.is_finite(cells)
-        texts = cells.filter(is_finite).unique().cast(pa.string())
+        texts = _longer_doubles(cells.filter(is_finite), known).unique().cast(pa.string())
         has_exponent = pc.match_substring(texts, "e")
         picked = {*texts.filter(has_exponent).to_pylist()}
         picked.update(_longest(texts.filter(pc.invert(has_exponent))))
@@ -394,12 +403,44 @@ def _of_cells(cells: pa.Array, known: Summary, *, depth: int) -> Summary:
         if kind.scale:
             return _of_fractions({*map(str, numbers)})
         return _of_integers(list(map(int, numbers)))
-    if kind == pa.string() and Form.WORD not in known.forms:
-        return reduce(or_, _of_string_cells(cells.drop_null()))
+    if kind == pa.string() and not known.stays_text:
+        return reduce(or_, _of_string_cells(_other_strings(cells.drop_null(), known)))
     if kind == JSON and known.forms <= {Form.OBJECT}:  # No field of its objects has had a value.
         texts = cells.storage.drop_null().unique().to_pylist()
         return _of_values(list(map(parsed, texts)), depth=depth)
     return NOTHING
+
+
+def _may_exceed_double(extremes: Summary) -> bool:
+    """A double may hold the largest of some long integers, and still not all of them."""
+    return extremes.whole_digits > SAFE_DIGITS and not extremes.exceeds_double
+
+
+def _longer_doubles(cells: pa.Array, known: Summary) -> pa.Array:
+    """Return the doubles that may have more digits than the known ones. Spelling them is slow."""
+    sizes = np.abs(cells.to_numpy())
+    factor = 10.0 ** min(known.scale, EXACT_POWER_MAX)
+    with np.errstate(over="ignore"):
+        is_round = np.rint(sizes * factor) / factor == sizes
+    has_scale = is_round | (sizes >= 10.0 ** (DOUBLE_DIGITS_MAX - 1 - known.scale))
+    return cells.filter(~has_scale | (sizes >= 10.0**known.whole_digits))
+
+
+def _other_strings(texts: pa.Array, known: Summary) -> pa.Array:
+    """Leave out the numbers in quotes that add nothing. Among ids or prices, few texts remain."""
+    whole = f"(?:0|[1-9][0-9]{{0,{known.whole_digits - 1}}})" if known.whole_digits else "0"
+    patterns = []
+    if Form.QUOTED_INTEGER in known.forms:
+        may_exceed_long = known.whole_digits >= LONG_DIGITS_MAX and not known.exceeds_long
+        patterns.append(SURE_LONG if may_exceed_long else whole)
+    if Form.QUOTED_FRACTION in known.forms and known.scale:
+        patterns.append(rf"{whole}\.[0-9]{{1,{known.scale}}}")
+    if not patterns:
+        return texts
+    is_known = pc.match_substring_regex(texts, f"^-?(?:{'|'.join(patterns)})$")
+    if not known.exceeds_double:
+        is_known = pc.and_(is_known, pc.less_equal(pc.binary_length(texts), SAFE_DIGITS))
+    return texts.filter(pc.invert(is_known))
 
 
 def _of_string_cells(texts: pa.Array) -> Iterator[Summary]:
@@ -423,8 +464,7 @@ def _of_string_cells(texts: pa.Array) -> Iterator[Summary]:
     for pattern in (r"-?(?:0|[1-9][0-9]{0,17})", r"0[0-9]{1,14}|\+[0-9]{1,15}"):
         if len(alike := take(pattern)):
             found = _of_strings(_longest(alike))
-            is_open = found.whole_digits > SAFE_DIGITS and not found.exceeds_double
-            yield _of_strings(alike.to_pylist()) if is_open else found
+            yield _of_strings(alike.to_pylist()) if _may_exceed_double(found) else found
     yield _of_strings(_longest(take(r"-?(?:0|[1-9][0-9]{0,7})\.[0-9]{1,6}")))
     yield _of_strings(texts.to_pylist())
 

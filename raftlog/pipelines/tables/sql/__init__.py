@@ -4,7 +4,7 @@ engine.py       runs a query with DuckDB
 tables.py       finds the topics and files of a query
 short_names.py  lets `orders` stand for "shop.public.orders"
 text.py         splits statements, and rewrites SHOW TABLES and `_headers['name']`
-tracing.py      follows columns with a usual type through a query
+tracing.py      follows columns with a traced type through a query
 conversions.py  converts them in the expressions that need numbers
 captured/       gives captured columns the meaning that they have in PostgreSQL
 decimals/       keeps all digits where two decimals meet

@@ -33,12 +33,12 @@ from ..query_uses import (
     operands_of,
 )
 from ..text_numbers import DOUBLE
-from ..usual_types import UsualType
+from ..traced_types import TracedType
 from .scopes import (
     Column,
     Scope,
+    Traced,
     Untraceable,
-    Usual,
     below,
     inside,
     is_mixed,
@@ -70,21 +70,21 @@ LOGICAL: Final = ("CONJUNCTION_AND", "CONJUNCTION_OR", "OPERATOR_NOT")
 # It chooses the form of a value that can be compared with another expression. Only
 # DuckDB knows the type of that one, and it takes the first overload for text and for JSON.
 COMPARABLE_MACRO: Final = """
-    create or replace macro raftlog_comparable(other varchar, own, words, usual)
+    create or replace macro raftlog_comparable(other varchar, own, words, as_number)
     as case when typeof(other) = 'JSON' then own::varchar else words end,
-    (other, own, words, usual) as usual
+    (other, own, words, as_number) as as_number
 """
 
 
-def combined(sources: Sequence[UsualType]) -> UsualType:
+def combined(sources: Sequence[TracedType]) -> TracedType:
     """Return the type for values from all these fields. Raises Untraceable if they differ."""
     if len({(source.name, source.is_json) for source in sources}) > 1:
         raise Untraceable({(): tuple(sources)})
     return max(sources, key=lambda source: source.has_words)
 
 
-def has_json(usual: Usual) -> bool:
-    return any(sources[0].is_json for sources in usual.values())
+def has_json(traced: Traced) -> bool:
+    return any(sources[0].is_json for sources in traced.values())
 
 
 def has_picking_call(node: Node) -> bool:
@@ -94,7 +94,7 @@ def has_picking_call(node: Node) -> bool:
 
 
 class Conversions:
-    """Edits expressions in place. The methods return the usual types of the edited expression."""
+    """Edits expressions in place. The methods return the traced types of the edited expression."""
 
     def __init__(
         self, database: Any, trees: Trees, visit_query: Callable[[Node, Scope], list[Column]]
@@ -105,7 +105,7 @@ class Conversions:
         self._signatures = cache(self._find_signatures)
         database.execute(COMPARABLE_MACRO).fetchall()
 
-    def visit(self, node: Node, scope: Scope) -> Usual:
+    def visit(self, node: Node, scope: Scope) -> Traced:
         """Edit an expression whose own value is kept. Raises Untraceable."""
         kind = str(node.get("type"))
         if kind == "COLUMN_REF":
@@ -116,10 +116,10 @@ class Conversions:
             stop_tracing(scope.columns)
             return {}
         if branches := self._branches(node, scope):
-            usual = self._choice(branches, [self.visit(each, scope) for each in branches])
-            if is_mixed(usual) and (kind == "OPERATOR_COALESCE" or function_of(node) == "ifnull"):
-                return {(): (*usual[()], replace(usual[()][0], is_filled=True))}
-            return usual
+            traced = self._choice(branches, [self.visit(each, scope) for each in branches])
+            if is_mixed(traced) and (kind == "OPERATOR_COALESCE" or function_of(node) == "ifnull"):
+                return {(): (*traced[()], replace(traced[()][0], is_filled=True))}
+            return traced
         if function_of(node):
             return self._call(node, scope)
 
@@ -128,7 +128,7 @@ class Conversions:
             if kind not in LOGICAL:
                 self._unquote_numbers(operands, scope)
             for operand in operands:
-                self.compute(operand, scope)
+                self.compute(operand, scope, is_condition=kind in LOGICAL)
             return {}
         found = [self.visit(operand, scope) for operand in operands]
         is_json_arrow = kind == "LAMBDA" and operands[-1]["class"] == "CONSTANT"
@@ -154,20 +154,20 @@ class Conversions:
                 if PLAIN_NUMBER.fullmatch(text := constant_of(operand, "STRING") or ""):
                     self._trees.replace(operand, text)
 
-    def compute(self, node: Node, scope: Scope) -> None:
-        """Edit an expression whose value must be a number or a boolean."""
+    def compute(self, node: Node, scope: Scope, *, is_condition: bool = True) -> None:
+        """Edit an expression whose value must be a boolean, or else a number."""
         if not any(map(is_word, operands_of(node))) and (branches := self._branches(node, scope)):
             for branch in branches:
-                self.compute(branch, scope)
+                self.compute(branch, scope, is_condition=is_condition)
         else:
-            self._to_usual(node, self.visit(node, scope))
+            self._to_number(node, self.visit(node, scope), is_condition=is_condition)
 
-    def sort_keys(self, order: Node, expression: Node, usual: Usual) -> list[Node]:
+    def sort_keys(self, order: Node, expression: Node, traced: Traced) -> list[Node]:
         """Return the keys that sort the numbers by size, and then the other values."""
-        if not usual:
+        if not traced:
             return [order]
-        own = _type_of(usual)
-        for source in usual[()]:
+        own = _type_of(traced)
+        for source in traced[()]:
             source.is_sorted = True
         if own.name == "varchar":
             return [order]
@@ -175,44 +175,49 @@ class Conversions:
         keys = _sort_keys(own)
         return [order | {"expression": self._trees.expression(key, expression)} for key in keys]
 
-    def _extreme(self, call: Node, operand: Node, scope: Scope) -> Usual:
+    def _extreme(self, call: Node, operand: Node, scope: Scope) -> Traced:
         """Edit `min` or `max`. Of text, they return the first or the last value of ORDER BY."""
         if self._branches(deepcopy(operand), scope) and not _has_text(
             self.visit(deepcopy(operand), scope)
         ):
-            self.compute(operand, scope)
+            self.compute(operand, scope, is_condition=False)
             return {}
-        usual = self.visit(operand, scope)
-        if not _has_text(usual):
-            self._to_usual(operand, usual)
+        traced = self.visit(operand, scope)
+        if not _has_text(traced):
+            self._to_number(operand, traced)
             return {}
-        own = _type_of(usual)
-        for source in usual[()]:
+        own = _type_of(traced)
+        for source in traced[()]:
             source.is_sorted = True
         keys = ", ".join(f"'k{index}': {key}" for index, key in enumerate(_sort_keys(own)))
-        present = "_0" if own.has_words else own.as_usual
+        present = "_0" if own.has_words else own.as_number
         self._trees.wrap(operand, f"case when {present} is not null then {{{keys}, 'own': _0}} end")
         self._trees.wrap(call, "struct_extract(_0, 'own')")
-        return usual
+        return traced
 
-    def _to_usual(self, node: Node, usual: Usual) -> None:
-        if usual:
-            _mark_computed(usual)
-            self._trees.wrap(node, _type_of(usual).as_computed)
+    def _to_number(self, node: Node, traced: Traced, *, is_condition: bool = False) -> None:
+        if not traced:
+            return
+        _mark_computed(traced)
+        own = _type_of(traced)
+        number = own.as_computed
+        if is_condition and own.has_words:
+            number = f"case {own.as_text} when 'true' then 1 when 'false' then 0 else {number} end"
+        self._trees.wrap(node, number)
 
-    def _to_text(self, node: Node, usual: Usual) -> None:
-        if usual:
-            self._trees.wrap(node, _type_of(usual).as_text)
+    def _to_text(self, node: Node, traced: Traced) -> None:
+        if traced:
+            self._trees.wrap(node, _type_of(traced).as_text)
 
-    def _other_uses(self, nodes: Sequence[Node], found: Sequence[Usual]) -> Usual:
+    def _other_uses(self, nodes: Sequence[Node], found: Sequence[Traced]) -> Traced:
         """Edit uses that are not listed. For text, only the rest of the query tells the type."""
-        for node, usual in zip(nodes, found, strict=True):
-            if usual and (not has_json(usual) or _type_of(usual).has_words):
-                raise Untraceable(usual)
-            self._to_usual(node, usual)
+        for node, traced in zip(nodes, found, strict=True):
+            if traced and (not has_json(traced) or _type_of(traced).has_words):
+                raise Untraceable(traced)
+            self._to_number(node, traced)
         return {}
 
-    def _part(self, operands: list[Node], found: list[Usual], *, is_slice: bool = False) -> Usual:
+    def _part(self, operands: list[Node], found: list[Traced], *, is_slice: bool = False) -> Traced:
         """Edit a subscript of a string, a list or a struct."""
         self._other_uses(operands[1:], found[1:])
         field = constant_of(operands[-1], "STRING")
@@ -235,13 +240,13 @@ class Conversions:
         is_choice = node.get("type") in ("CASE_EXPR", "OPERATOR_COALESCE")
         return operands if is_choice or function_of(node) == "ifnull" else []
 
-    def _choice(self, branches: Sequence[Node], found: Sequence[Usual]) -> Usual:
+    def _choice(self, branches: Sequence[Node], found: Sequence[Traced]) -> Traced:
         """Keep the whole values if the ordinary branches would not change the type of numbers."""
         if len(found) == 1 or not any(found):
             return found[0]
-        own = combined([_type_of(usual) for usual in found if usual])
-        others = [branch for branch, usual in zip(branches, found, strict=True) if not usual]
-        literal = {"boolean": "true|false", "double": r"-?[0-9.]+"}.get(own.name, r"-?[0-9]{1,18}")
+        own = combined([_type_of(traced) for traced in found if traced])
+        others = [branch for branch, traced in zip(branches, found, strict=True) if not traced]
+        literal = r"-?[0-9.]+" if own.name == "double" else r"-?[0-9]{1,18}"
         numbers = [each for each in others if not is_word(each) and not is_cast_to_text(each)]
         if not all(re.fullmatch(f"NULL|{literal}", self._trees.text_of(each)) for each in numbers):
             return self._other_uses(branches, found)
@@ -250,30 +255,30 @@ class Conversions:
             self._trees.wrap(branch, as_json if own.is_json else "_0::varchar")
         return {(): tuple(sources_of(found))}
 
-    def _cast(self, node: Node, usual: Usual) -> None:
-        if is_mixed(usual) and is_cast_to_text(node):
-            self._to_text(node["child"], usual)
-        elif is_mixed(usual) and has_json(usual) and not _type_of(usual).has_words:
+    def _cast(self, node: Node, traced: Traced) -> None:
+        if is_mixed(traced) and is_cast_to_text(node):
+            self._to_text(node["child"], traced)
+        elif is_mixed(traced) and has_json(traced) and not _type_of(traced).has_words:
             is_json = node["type_expr"]["type_name"].upper() == "JSON"
-            self._to_usual(node["child"], {} if is_json else usual)
+            self._to_number(node["child"], {} if is_json else traced)
 
-    def _comparison(self, node: Node, operands: list[Node], found: list[Usual]) -> None:
+    def _comparison(self, node: Node, operands: list[Node], found: list[Traced]) -> None:
         """Edit a test for equality, or a comparison with a word."""
-        others = [each for each, usual in zip(operands, found, strict=True) if not usual]
-        own = [(each, usual) for each, usual in zip(operands, found, strict=True) if usual]
+        others = [each for each, traced in zip(operands, found, strict=True) if not traced]
+        own = [(each, traced) for each, traced in zip(operands, found, strict=True) if traced]
         is_plain = len(own) == 1 and (len(others) == 1 or bool(found[0]))
         are_constants = all(other["class"] == "CONSTANT" for other in others)
         if is_plain and are_constants and node["type"] in (*EQUAL, *UNEQUAL):
-            ((operand, usual),) = own
+            ((operand, traced),) = own
             tests = [
-                _equality(_type_of(usual), other, f"_{number}")
+                _equality(_type_of(traced), other, f"_{number}")
                 for number, other in enumerate(others, 1)
             ]
             negation = "not" if node["type"] in UNEQUAL else ""
             self._trees.replace(node, f"{negation} ({' or '.join(tests)})", operand, *others)
         elif any(map(is_word, others)):
-            for operand, usual in own:
-                self._to_text(operand, usual)
+            for operand, traced in own:
+                self._to_text(operand, traced)
         elif not others:
             self._to_keys(operands, found)
         elif len(operands) == 2:
@@ -285,12 +290,12 @@ class Conversions:
         else:
             self._other_uses(operands, found)
 
-    def _to_keys(self, nodes: Sequence[Node], found: Sequence[Usual]) -> None:
+    def _to_keys(self, nodes: Sequence[Node], found: Sequence[Traced]) -> None:
         """Convert mixed values to text that is the same for equal numbers."""
         kinds = list(map(_type_of, found))
         if any(kind.has_words for kind in kinds):  # A number among words has one spelling.
-            for node, usual in zip(nodes, found, strict=True):
-                self._to_text(node, usual)
+            for node, traced in zip(nodes, found, strict=True):
+                self._to_text(node, traced)
             return
         names = {kind.name for kind in kinds}
         may_be_codes = not any(kind.is_json or kind.is_compared for kind in kinds)
@@ -298,29 +303,29 @@ class Conversions:
             raise Untraceable(*found)
         name = "double" if len(names) > 1 else kinds[0].name
         for node, kind in zip(nodes, kinds, strict=True):
-            self._trees.wrap(node, f"coalesce(({kind.as_usual})::{name}::varchar, {kind.as_text})")
+            self._trees.wrap(node, f"coalesce(({kind.as_number})::{name}::varchar, {kind.as_text})")
 
-    def _make_comparable(self, node: Node, usual: Usual, other: Node, *, like: Node) -> None:
+    def _make_comparable(self, node: Node, traced: Traced, other: Node, *, like: Node) -> None:
         """Edit a mixed value and an ordinary one, which has the type of `like`, for equality."""
-        own = _type_of(usual)
+        own = _type_of(traced)
         if not own.is_json:
             number = f"try_cast(_0 as {own.name})"
             self._trees.wrap(node, f"raftlog_comparable(_1, _0, _0, {number})", like)
             return
         key = _key_of_text(own.as_text, own)
-        self._trees.wrap(node, f"raftlog_comparable(_1, _0, {key}, {own.as_usual})", like)
+        self._trees.wrap(node, f"raftlog_comparable(_1, _0, {key}, {own.as_number})", like)
         self._trees.wrap(
             other, f"raftlog_comparable(_0, _0, {_key_of_text('_0::varchar', own)}, _0)"
         )
 
-    def _subquery(self, node: Node, scope: Scope) -> Usual:
+    def _subquery(self, node: Node, scope: Scope) -> Traced:
         query = node["subquery"]["node"]
         columns = self._visit_query(query, scope)
         if node["subquery_type"].endswith("EXISTS"):
             return {}
         if len(columns) != 1:
             stop_tracing(columns)
-        inner = columns[0].usual if columns else {}
+        inner = columns[0].traced if columns else {}
         if not (child := node.get("child")):
             return inner
 
@@ -333,8 +338,8 @@ class Conversions:
         node["subquery"]["node"] = selected
         (item,) = selected["select_list"]
         if node["comparison_type"] not in EQUAL:
-            self._to_usual(child, outer)
-            self._to_usual(item, inner)
+            self._to_number(child, outer)
+            self._to_number(item, inner)
         elif inner and outer:
             self._to_keys([child, item], [outer, inner])
         elif inner:
@@ -347,30 +352,30 @@ class Conversions:
             scalar["subquery"]["node"] = query
             written = deepcopy(child)
             self._make_comparable(child, outer, item, like=scalar)
-            is_other = f"_0 is not null and {_type_of(outer).as_usual} is null"
+            is_other = f"_0 is not null and {_type_of(outer).as_number} is null"
             self._trees.replace(node, f"coalesce(_1, if({is_other}, false, null))", written, node)
         return {}
 
-    def _call(self, node: Node, scope: Scope) -> Usual:
+    def _call(self, node: Node, scope: Scope) -> Traced:
         function = function_of(node)
         operands = operands_of(node)
         receiver = [name for name in (node.get("catalog"), node.get("schema")) if name]
-        if receiver and (usual := scope.find(receiver)):  # This is a call such as `room.abs()`.
-            raise Untraceable(usual)
+        if receiver and (traced := scope.find(receiver)):  # This is a call such as `room.abs()`.
+            raise Untraceable(traced)
         is_numeric = bool(NUMBER_FUNCTION.fullmatch(function) or NUMBER_MACRO.fullmatch(function))
         self._clauses_of_call(node, scope, is_numeric=is_numeric or not operands)
         if function in EXTREMES and len(operands) == 1:
             return self._extreme(node, operands[0], scope)
         if is_numeric and not any(map(is_word, operands)):
             for operand in operands:
-                self.compute(operand, scope)
+                self.compute(operand, scope, is_condition=False)
             return {}
 
         found = [self.visit(operand, scope) for operand in operands]
         if not any(found) or OF_WHOLE_VALUE.fullmatch(function):
             return {}
         if function in BY_SECOND_ARGUMENT and len(found) > 1:
-            self._to_usual(operands[1], found[1])
+            self._to_number(operands[1], found[1])
             return found[0] if len(found) == 2 else below(ITEM, found[0])
         if function == "nullif" and len(found) == 2:
             test = self._trees.expression("_0 = _1", *operands)
@@ -394,11 +399,11 @@ class Conversions:
             return of_struct(zip(names, found, strict=True))
         if function in ("list_extract", "array_extract", "list_element", "struct_extract"):
             return self._part(operands, found)
-        for position, usual in enumerate(found):
-            if is_mixed(usual):
-                self._argument(function, operands, position, usual)
-            elif usual and function not in OF_WHOLE_LIST:
-                self._list_argument(function, operands, position, usual)
+        for position, traced in enumerate(found):
+            if is_mixed(traced):
+                self._argument(function, operands, position, traced)
+            elif traced and function not in OF_WHOLE_LIST:
+                self._list_argument(function, operands, position, traced)
         return {}
 
     def _clauses_of_call(self, node: Node, scope: Scope, *, is_numeric: bool) -> None:
@@ -418,55 +423,55 @@ class Conversions:
             for index, order in reversed(list(enumerate(orders or ()))):
                 key = order["expression"]
                 if is_computed:
-                    self.compute(key, scope)
+                    self.compute(key, scope, is_condition=False)
                 elif node.get("distinct"):  # DuckDB sorts these only by the argument itself.
-                    if usual := self.visit(key, scope):
-                        raise Untraceable(usual)
+                    if traced := self.visit(key, scope):
+                        raise Untraceable(traced)
                 elif orders:
                     orders[index : index + 1] = self.sort_keys(order, key, self.visit(key, scope))
 
     def _list_argument(
-        self, function: str, operands: list[Node], position: int, usual: Usual
+        self, function: str, operands: list[Node], position: int, traced: Traced
     ) -> None:
-        items = inside(usual, ITEM)
+        items = inside(traced, ITEM)
         is_joined = function == "array_to_string"
         if not items or not (is_joined or OF_NUMBER_LIST.fullmatch(function)):
-            raise Untraceable(usual)
+            raise Untraceable(traced)
         item = self._trees.expression("item")
-        convert = self._to_text if is_joined or any(map(is_word, operands)) else self._to_usual
+        convert = self._to_text if is_joined or any(map(is_word, operands)) else self._to_number
         convert(item, items)
         self._trees.wrap(operands[position], "list_transform(_0, lambda item: _1)", item)
 
-    def _argument(self, function: str, operands: list[Node], position: int, usual: Usual) -> None:
+    def _argument(self, function: str, operands: list[Node], position: int, traced: Traced) -> None:
         """Convert an argument to a type that the function takes."""
         node = operands[position]
         taken = {each[position] for each in self._signatures(function) if position < len(each)}
         is_text = "VARCHAR" in taken and not (
-            has_json(usual) and taken & (NUMBER_TYPES | ANY_TYPES)
+            has_json(traced) and taken & (NUMBER_TYPES | ANY_TYPES)
         )
         if function in ("printf", "format"):
             is_text = bool(PLAIN_FORMAT.fullmatch(constant_of(operands[0], "STRING") or "%"))
         if is_text or TEXT_FUNCTION.fullmatch(function):
-            self._to_text(node, usual)
+            self._to_text(node, traced)
         elif taken & NUMBER_TYPES and not taken & ANY_TYPES:
-            self._to_usual(node, usual)
+            self._to_number(node, traced)
         else:
-            self._other_uses([node], [usual])
+            self._other_uses([node], [traced])
 
     def _find_signatures(self, function: str) -> list[list[str]]:
         query = "select parameter_types from duckdb_functions() where function_name = ?"
         return [kinds for (kinds,) in self._database.execute(query, [function]).fetchall()]
 
 
-def _has_text(usual: Usual) -> bool:
-    return any(source.is_text for source in usual.get((), ()))
+def _has_text(traced: Traced) -> bool:
+    return any(source.is_text for source in traced.get((), ()))
 
 
-def _sort_keys(own: UsualType) -> list[str]:
+def _sort_keys(own: TracedType) -> list[str]:
     """Return SQL that sorts the numbers by size, and then the other values."""
     # A double also holds the numbers that the type lacks, but not the longest integers.
-    size = replace(own, name="double", pattern=own.pattern and DOUBLE).as_usual
-    keys = [size, own.as_usual, f"case when {size} is null then {own.as_text} end"]
+    size = replace(own, name="double", pattern=own.pattern and DOUBLE).as_number
+    keys = [size, own.as_number, f"case when {size} is null then {own.as_text} end"]
     if own.is_text and own.has_words:  # Descending, the words come first.
         keys.insert(0, f"case when _0 is not null then {size} is null end")
     return keys
@@ -479,37 +484,36 @@ def _is_text(node: Node) -> bool:
     return (is_word(node) or name.startswith("+")) and not is_double
 
 
-def _type_of(usual: Usual) -> UsualType:
-    """Return the usual type of a value. Raises Untraceable for a list or a struct."""
-    if not is_mixed(usual):
-        raise Untraceable(usual)
-    return combined(usual[()])
+def _type_of(traced: Traced) -> TracedType:
+    """Return the traced type of a value. Raises Untraceable for a list or a struct."""
+    if not is_mixed(traced):
+        raise Untraceable(traced)
+    return combined(traced[()])
 
 
-def _mark_computed(usual: Usual) -> None:
-    """Switch on the warning of values that are left out."""
-    for source in sources_of([usual]):
-        if source.is_filled:  # The default would have to replace these values too.
-            raise Untraceable(usual)
+def _mark_computed(traced: Traced) -> None:
+    """Note that the query computes with these fields. Raises Untraceable."""
+    for source in sources_of([traced]):
+        if source.is_filled:  # The default would have to replace words such as `n/a`.
+            raise Untraceable(traced)
         source.is_computed = True
 
 
-def _key_of_text(text: str, own: UsualType) -> str:
+def _key_of_text(text: str, own: TracedType) -> str:
     """Return SQL that gives a number in a text one spelling, unless that would round it."""
     number = f"try_cast({text} as {own.name})"
     is_exact = f"{number}::double = try_cast({text} as double)"
     return f"case when {is_exact} then {number}::varchar else {text} end"
 
 
-def _equality(own: UsualType, constant: Node, name: str) -> str:
+def _equality(own: TracedType, constant: Node, name: str) -> str:
     """Return SQL that compares `_0` with a constant. It is false for a value of another type."""
     text = constant_of(constant, "STRING")
     if text is not None and not own.is_json:
         return f"_0 = {name}"
     if is_word(constant):
         return f"{name} in ({own.as_text}, _0::varchar)"
-    wide = "boolean" if own.name == "boolean" else "double"
     return (
-        f"coalesce({own.as_usual} = {name}, try_cast({own.as_text} as {wide}) = {name}, "
+        f"coalesce({own.as_number} = {name}, try_cast({own.as_text} as double) = {name}, "
         f"{own.as_text} = {name}::varchar)"
     )

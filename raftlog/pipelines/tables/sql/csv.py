@@ -36,7 +36,7 @@ from ..formats.simple_values import PLAIN_NUMBER
 from ..formats.summary import NOTHING
 from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..text_numbers import TextNumber, as_text_warning, news_in
-from ..usual_types import UsualType
+from ..traced_types import TracedType
 from .ambiguity import advice_for_number, ambiguous_numbers, columns_of_type
 from .dates import dates_of
 from .doubts import Doubt
@@ -87,7 +87,7 @@ class Copy(NamedTuple):
 class TextColumn(NamedTuple):
     """A column of text or JSON that has numbers."""
 
-    usual: UsualType
+    traced: TracedType
     warnings: Sequence[str] = ()  # For a query that computes with the column.
     is_parsed: bool = False  # The query makes numbers of the text itself.
     has_only_gaps: bool = False  # All its other values are words such as `n/a`.
@@ -108,8 +108,8 @@ class FileView(NamedTuple):
         return f"{self.schema}.{quoted_name(self.alias)}"
 
     @property
-    def usual_types(self) -> dict[Place, UsualType]:
-        return {place: text.usual for place, text in self.texts.items()}
+    def traced_types(self) -> dict[Place, TracedType]:
+        return {place: text.traced for place, text in self.texts.items()}
 
     def with_gaps_as_null(self, uses: TableUses) -> FileView:
         """Make `n/a` among numbers null, as in a topic, where the query needs that."""
@@ -119,7 +119,7 @@ class FileView(NamedTuple):
         for place, text in self.texts.items():
             if text.has_only_gaps and uses.needs_nulls(name_in_query(place)):
                 conversions[place] = (
-                    f"if({IS_NULL_WORD.replace('_0', text.usual.as_text)}, null, _0)"
+                    f"if({IS_NULL_WORD.replace('_0', text.traced.as_text)}, null, _0)"
                 )
                 doubts += [Doubt(place, warning, is_refusal=False) for warning in text.warnings]
                 texts[place] = text._replace(warnings=())
@@ -128,44 +128,48 @@ class FileView(NamedTuple):
         )
 
     def create(self, database: Any) -> None:
-        """Create or replace the view. Its columns have the forms of their usual types."""
-        usual_types = self.usual_types.items()
-        casts = {place: usual.as_computed for place, usual in usual_types if usual.form == "number"}
+        """Create or replace the view. Its columns have the forms of their traced types."""
+        traced_types = self.traced_types.items()
+        casts = {
+            place: traced.as_computed for place, traced in traced_types if traced.form == "number"
+        }
         query = with_replaced(self.query, casts)
         database.execute(f"create schema if not exists {self.schema}").fetchall()
         database.execute(f"create or replace view {self} as {query}").fetchall()
 
     @property
-    def computed(self) -> dict[str, UsualType]:
+    def computed(self) -> dict[str, TracedType]:
         """The columns of text that the query computes with."""
-        found = self.usual_types.items()
-        return {place[0]: usual for place, usual in found if len(place) == 1 and usual.is_computed}
+        found = self.traced_types.items()
+        return {
+            place[0]: traced for place, traced in found if len(place) == 1 and traced.is_computed
+        }
 
     def report(self, warn: Callable[[str], None], *, is_saved: bool) -> None:
         """Say how the converted query treats the columns of text. Raises InvalidArgument."""
-        for place, (usual, warnings, is_parsed, _) in self.texts.items():
+        for place, (traced, warnings, is_parsed, _) in self.texts.items():
             column = place[0] if len(place) == 1 else text_of_place(place)
-            refusal = usual.refusal
-            if isinstance(usual, TextNumber) and (usual.has_words or usual.is_text):
-                if usual.form == "text" and usual.is_compared:
+            refusal = traced.refusal
+            if isinstance(traced, TextNumber) and (traced.has_words or traced.is_text):
+                if traced.form == "text" and traced.is_compared:
                     warn(as_text_warning(self.file, place))
                 continue
-            if is_saved and usual.is_in_result and refusal is None:
+            if is_saved and traced.is_in_result and refusal is None:
                 cast = (
                     f"try_cast({quoted_name(column)} as double)" if len(place) == 1 else "try_cast"
                 )
                 warn(
-                    f"{self.file}: {column} is saved as {'JSON' if usual.is_json else 'text'}; "
+                    f"{self.file}: {column} is saved as {'JSON' if traced.is_json else 'text'}; "
                     f"{cast} makes numbers"
                 )
-            if refusal is not None and (usual.is_computed or usual.is_sorted):
+            if refusal is not None and (traced.is_computed or traced.is_sorted):
                 raise InvalidArgument(refusal)
-            if usual.is_computed:
+            if traced.is_computed:
                 for warning in warnings:
                     warn(warning)
-            elif is_parsed and not usual.is_sorted:
+            elif is_parsed and not traced.is_sorted:
                 continue
-            elif refusal is not None or not (usual.is_sorted or usual.is_json):
+            elif refusal is not None or not (traced.is_sorted or traced.is_json):
                 fix = f"try_cast({quoted_name(column)} as double) converts the plain ones"
                 warn(
                     f"{self.file}: {column} has cells that are not plain numbers, "
@@ -374,7 +378,7 @@ def text_column(
             f"{file.name}: {column} has numbers such as {quoted(odd_number)}, "
             f"which would be compared as text; {fix}; {name}::varchar keeps the text"
         )
-        return TextColumn(UsualType("varchar", refusal=refusal), is_parsed="translate" in words)
+        return TextColumn(TracedType("varchar", refusal=refusal), is_parsed="translate" in words)
     if has_codes or has_other_text:  # `12a` or `XL` is a value, and not a word for a missing one.
         seen = NOTHING
         for batch in database.sql(f"select {name} from ({rows})").to_arrow_reader(CELLS_AT_ONCE):
@@ -389,14 +393,14 @@ def text_column(
         )
     if is_whole and is_hugeint:
         return TextColumn(
-            UsualType("bigint" if is_bigint else "hugeint"), warnings, has_only_gaps=has_only_gaps
+            TracedType("bigint" if is_bigint else "hugeint"), warnings, has_only_gaps=has_only_gaps
         )
     if is_whole:
         warnings.append(
             f"{file.name}: {column} has more than 38 digits, so it is a double, which keeps 15; "
             f"{name}::varchar keeps all"
         )
-    return TextColumn(UsualType("double"), warnings, has_only_gaps=has_only_gaps)
+    return TextColumn(TracedType("double"), warnings, has_only_gaps=has_only_gaps)
 
 
 def _is_missing(cell: str) -> bool:

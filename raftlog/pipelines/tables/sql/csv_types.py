@@ -122,7 +122,7 @@ def _with_plain_numbers(
 def _type_of(database: Any, copy: Copy, column: str, kind: str) -> str:
     if kind == "VARCHAR" and column in copy.number_columns - copy.word_columns:
         text = text_column(database, copy.query, FILE, column, set())
-        kind = text.usual.name.upper() if text.has_only_gaps else kind
+        kind = text.traced.name.upper() if text.has_only_gaps else kind
     return DECLARED.get(kind, TEXT)
 
 

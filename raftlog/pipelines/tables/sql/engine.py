@@ -46,7 +46,7 @@ from ..query_thread import QueryThread
 from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..scan import count_of
 from ..table import Cut, Misfits, TopicTable, progress_of
-from ..text_numbers import NumbersInText, TextNumber, as_text_warning, with_one_spelling
+from ..text_numbers import NumbersInText, as_text_warning, with_one_spelling
 from . import text as sql_text
 from .captured.queries import Captured
 from .csv import FileView, with_bignums_as_text
@@ -379,14 +379,14 @@ def _prepare(
         _check_time_zone(database, scans.warn)
     for warning in declaration_warnings(described, wanted, latest_rows):
         scans.warn(warning)
-    usual_types = {view.file: view.usual_types for view in views}
-    usual_types |= {each.table.topic.name: each.table.usual_types for each in opened}
+    traced_types = {view.file: view.traced_types for view in views}
+    traced_types |= {each.table.topic.name: each.table.traced_types for each in opened}
     register = partial(_register, database, opened, views)
     may_bind = not _reads_pipe(request)
     text = converted_text(
         database,
         text,
-        usual_types,
+        traced_types,
         register,
         tables.uses,
         Captured(meanings, scans.warn),
@@ -397,7 +397,7 @@ def _prepare(
         view.report(scans.warn, is_saved=request.is_saved)
         _add_operands(database, view, tables.uses, widened, scans.operands)
     for name, dataset in zip(names, opened, strict=True):
-        scans.operands.choose(name, dataset.table.computed_schema, tables.uses, widened)
+        scans.operands.choose(name, dataset.table.schema, tables.uses, widened)
         _check_text(dataset.table, tables.uses.of_table(name), wanted[name], scans.warn)
     return text
 
@@ -408,19 +408,19 @@ def _register(
     """Register the tables, and return their columns by their names in lower case."""
     columns = register_views(database, views)
     for dataset in topics:
-        table = dataset.table = dataset.table.narrowed()
+        table = dataset.table
         database.register(table.topic.name, _with_numbers(database, dataset))
-        columns[table.topic.name.lower()] = columns_of(table.schema.names, table.usual_types)
+        columns[table.topic.name.lower()] = columns_of(table.schema.names, table.traced_types)
     return columns
 
 
 def _with_numbers(database: Any, dataset: TopicDataset) -> Any:
     """Convert the columns of numbers in strings that need one type in the whole query."""
     conversions = {}
-    for place, usual in dataset.table.usual_types.items():
-        if isinstance(usual, TextNumber) and usual.form == "number":
-            usual.may_narrow = True
-            conversions[place] = usual.as_computed
+    for place, traced in dataset.table.traced_types.items():
+        if traced.form == "number":
+            traced.may_narrow = True
+            conversions[place] = traced.as_computed
     if not conversions:
         return dataset
     return database.from_arrow(dataset).project(replacements(conversions))
@@ -430,10 +430,10 @@ def _check_text(
     table: TopicTable, uses: TableUses, wanted: Wanted, warn: Callable[[str], None]
 ) -> None:
     """Refuse numbers that stay text although the query compares them. Warn if it may."""
-    for place, usual in table.usual_types.items():
-        if usual.form == "text" and usual.is_compared and not usual.is_text:
+    for place, traced in table.traced_types.items():
+        if traced.form == "text" and traced.is_compared and not traced.is_text:
             raise NumbersInText(table.topic.name, place, wanted.option)
-        if usual.form == "text" and uses.may_compare(name_in_query(place)):
+        if traced.form == "text" and uses.may_compare(name_in_query(place)):
             warn(as_text_warning(table.topic.name, place))
 
 
@@ -458,9 +458,9 @@ def _add_operands(
     """Find the columns of a file that may overflow, and their largest values."""
     file = view.file
     rows = database.sql(f"from {view}")
-    for column, usual in view.computed.items():
+    for column, traced in view.computed.items():
         quoted = sql_text.quoted_name(column)
-        rows = rows.project(f"* replace (try_cast({quoted} as {usual.name}) as {quoted})")
+        rows = rows.project(f"* replace (try_cast({quoted} as {traced.name}) as {quoted})")
     columns = zip(rows.columns, map(str, rows.types), strict=True)
     schema = pa.schema([(name, pa.int64()) for name, kind in columns if kind == "BIGINT"])
     operands.choose(file, schema, uses, widened)
@@ -635,8 +635,8 @@ class Scans(Events):
 def _with_one_spelling(
     batch: pa.RecordBatch, table: TopicTable, columns: Sequence[str]
 ) -> pa.RecordBatch:
-    for place, usual in table.usual_types.items():
-        if usual.is_json and place[0] in columns:
+    for place, traced in table.traced_types.items():
+        if traced.is_json and place[0] in columns:
             index = batch.schema.get_field_index(place[0])
             batch = batch.set_column(index, place[0], with_one_spelling(batch[index], place[1:]))
     return batch

@@ -82,11 +82,13 @@ def json_views(
                 spellings[place] = "json_extract_string(_0, '$')"
             if not (summary.forms & NUMBERS or (is_json and summary.forms & STRINGS)):
                 continue
-            usual = TextNumber.in_file(file.name, place, summary, is_json=not is_text)
-            texts[place] = _column_of(values_at(rows, place), usual, file.name, place)
+            traced = TextNumber.in_file(file.name, place, summary, is_json=not is_text)
+            texts[place] = _column_of(values_at(rows, place), traced, file.name, place)
             if not is_text:
                 is_short = f"length(_0) <= {DOUBLE_DIGITS} and json_type(_0) <> 'VARCHAR'"
-                spellings[place] = f"coalesce(if({is_short}, to_json({usual.as_usual}), null), _0)"
+                spellings[place] = (
+                    f"coalesce(if({is_short}, to_json({traced.as_number}), null), _0)"
+                )
         if texts or is_json:
             query = with_replaced(source, spellings)
             view = FileView(file.text, schema, file.alias, rows.columns, texts, query, doubts)
@@ -183,9 +185,9 @@ def _summary_of(values: Any) -> Summary:
     return summary
 
 
-def _column_of(values: Any, usual: TextNumber, file: str, place: Place) -> TextColumn:
-    if usual.has_words:
-        return TextColumn(usual)
-    ((count,),) = values.aggregate(f"count(*) - count({usual.as_usual})").fetchall()
+def _column_of(values: Any, traced: TextNumber, file: str, place: Place) -> TextColumn:
+    if traced.has_words:
+        return TextColumn(traced)
+    ((count,),) = values.aggregate(f"count(*) - count({traced.as_number})").fetchall()
     warning = f"{file}: {text_of_place(place)} is null in {counted(count, 'row')} without a number"
-    return TextColumn(usual, [warning] if count else [], has_only_gaps=count > 0)
+    return TextColumn(traced, [warning] if count else [], has_only_gaps=count > 0)

@@ -10,17 +10,17 @@ from typing import Final, NamedTuple
 from raftlog.clients.records.schemas.declared_types import Place
 
 from ..query_uses import Node
-from ..usual_types import UsualType
+from ..traced_types import TracedType
 
-# The usual types within a value, by their places in lower case. A place has several of them if its
+# The traced types within a value, by their places in lower case. A place has several of them if its
 # values come from several fields, as in a UNION.
-type Usual = Mapping[Place, tuple[UsualType, ...]]
+type Traced = Mapping[Place, tuple[TracedType, ...]]
 
 
 class Untraceable(Exception):
     """These fields reach a place where they can't be converted, or can't be followed."""
 
-    def __init__(self, *found: Usual) -> None:
+    def __init__(self, *found: Traced) -> None:
         self.sources = sources_of(found)
 
 
@@ -28,7 +28,7 @@ class Column(NamedTuple):
     """A column of a table or of a query's result."""
 
     name: str
-    usual: Usual = MappingProxyType({})
+    traced: Traced = MappingProxyType({})
     table: str = ""
     node: Node | None = None  # Its table in FROM, or its expression in SELECT.
     written: str = ""  # The text of that expression before any edit, in lower case.
@@ -49,27 +49,27 @@ class Scope(NamedTuple):
     def within(self, *levels: Sequence[Column]) -> Scope:
         return self._replace(levels=(*levels, *self.levels))
 
-    def find(self, names: Sequence[str]) -> Usual:
-        """Return the usual types of a name such as `orders.customer.id`. Raises Untraceable."""
+    def find(self, names: Sequence[str]) -> Traced:
+        """Return the traced types of a name such as `orders.customer.id`. Raises Untraceable."""
         first, *rest = (name.lower() for name in names)
         for depth, columns in enumerate(self.levels):
             of_table = [column for column in columns if column.table == first]
             if rest and (column := named(of_table, rest[0])):
-                return inside(column.usual, *rest[1:])
+                return inside(column.traced, *rest[1:])
             if column := named(columns, first):
-                return inside(column.usual, *rest)
+                return inside(column.traced, *rest)
             # A subquery calls the second of two equal names `x_1`.
             stem = re.sub(r"[_:][0-9]+$", "", names[-1].lower())
             stop_tracing([each for each in columns if each.name.lower() == stem][1:])
             if of_table:
-                return {} if rest else of_struct((each.name, each.usual) for each in of_table)
+                return {} if rest else of_struct((each.name, each.traced) for each in of_table)
             if not rest and has_unknown(columns):
                 if outer := self._replace(levels=self.levels[depth + 1 :]).find(names):
                     raise Untraceable(outer)
                 break
         return self.find(rest) if rest and first in ("main", "temp") else {}
 
-    def resolve(self, names: list[str]) -> Usual:
+    def resolve(self, names: list[str]) -> Traced:
         """Like `find`, but first add the table to a name that needs it."""
         if column := self.ambiguous(names[0]):
             names.insert(0, column.table)
@@ -89,18 +89,18 @@ class Scope(NamedTuple):
         return [column for level in self.levels for column in level]
 
 
-def is_mixed(usual: Usual) -> bool:
-    """True if the value itself has a usual type, and not only its fields or items."""
-    return () in usual
+def is_mixed(traced: Traced) -> bool:
+    """True if the value itself has a traced type, and not only its fields or items."""
+    return () in traced
 
 
-def sources_of(found: Iterable[Usual]) -> list[UsualType]:
-    return [source for usual in found for sources in usual.values() for source in sources]
+def sources_of(found: Iterable[Traced]) -> list[TracedType]:
+    return [source for traced in found for sources in traced.values() for source in sources]
 
 
 def stop_tracing(columns: Iterable[Column]) -> None:
-    """Raise Untraceable if one of these columns has a usual type."""
-    found = [column.usual for column in columns]
+    """Raise Untraceable if one of these columns has a traced type."""
+    found = [column.traced for column in columns]
     if any(each.needs_tracing for each in sources_of(found)):
         raise Untraceable(*found)
 
@@ -109,31 +109,31 @@ def has_unknown(columns: Sequence[Column]) -> bool:
     return named(columns, UNKNOWN_COLUMNS.name) is not None
 
 
-def columns_of(names: Sequence[str], usual_types: Mapping[Place, UsualType]) -> list[Column]:
-    usual = {
+def columns_of(names: Sequence[str], traced_types: Mapping[Place, TracedType]) -> list[Column]:
+    traced = {
         tuple(map(str.lower, place)): (each,)
-        for place, each in usual_types.items()
+        for place, each in traced_types.items()
         if each.form == "traced"
     }
-    return [Column(name, inside(usual, name.lower())) for name in names]
+    return [Column(name, inside(traced, name.lower())) for name in names]
 
 
-def of_struct(fields: Iterable[tuple[str, Usual]]) -> Usual:
-    return {at: each for name, usual in fields for at, each in below(name.lower(), usual).items()}
+def of_struct(fields: Iterable[tuple[str, Traced]]) -> Traced:
+    return {at: each for name, traced in fields for at, each in below(name.lower(), traced).items()}
 
 
 def named(columns: Sequence[Column], name: str) -> Column | None:
     return next((column for column in columns if column.name.lower() == name.lower()), None)
 
 
-def inside(usual: Usual, *steps: str) -> Usual:
-    """Return the usual types of a field or of the items."""
-    return {at[len(steps) :]: each for at, each in usual.items() if at[: len(steps)] == steps}
+def inside(traced: Traced, *steps: str) -> Traced:
+    """Return the traced types of a field or of the items."""
+    return {at[len(steps) :]: each for at, each in traced.items() if at[: len(steps)] == steps}
 
 
-def below(step: str, usual: Usual) -> Usual:
-    """Return the usual types of a struct or a list that has this value."""
-    return {(step, *place): each for place, each in usual.items()}
+def below(step: str, traced: Traced) -> Traced:
+    """Return the traced types of a struct or a list that has this value."""
+    return {(step, *place): each for place, each in traced.items()}
 
 
 def renamed(columns: Sequence[Column], names: Sequence[str]) -> list[Column]:

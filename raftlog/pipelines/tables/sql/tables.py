@@ -15,7 +15,7 @@ from raftlog.clients.records.schemas.declared_types import Place
 
 from ..confinement import check_node
 from ..query_uses import ColumnUses, name_in_query
-from ..usual_types import UsualType, fall_back
+from ..traced_types import TracedType, fall_back
 from . import text as sql_text
 from .captured.queries import Captured, with_meanings
 from .csv import FileView, csv_views
@@ -207,25 +207,25 @@ def topics_among(tables: Sequence[Sequence[str]], topics: Sequence[str]) -> list
 def converted_text(
     database: Any,
     text: str,
-    by_table: Mapping[str, Mapping[Place, UsualType]],
+    by_table: Mapping[str, Mapping[Place, TracedType]],
     register: Callable[[], dict[str, list[Column]]],
     uses: ColumnUses,
     captured: Captured,
     *,
     may_bind: bool,
 ) -> str:
-    """Register the tables, and return the query with conversions to the usual types of columns.
+    """Register the tables, and return the query with conversions to the traced types of columns.
 
     `register` returns the columns of each table, by its name in lower case.
     """
     fields = []
-    for name, usual_types in by_table.items():
-        for place, usual in usual_types.items():
-            usual.is_compared = name_in_query(place) in uses.of_table(name).compared
-            fields.append(usual)
+    for name, traced_types in by_table.items():
+        for place, traced in traced_types.items():
+            traced.is_compared = name_in_query(place) in uses.of_table(name).compared
+            fields.append(traced)
 
     def finish(edited: str) -> str:
-        converted = _with_usual_types(database, edited, fields, register, may_bind=may_bind)
+        converted = _with_traced_types(database, edited, fields, register, may_bind=may_bind)
         if may_bind and edited != text:
             database.sql(converted)
         return converted
@@ -240,10 +240,10 @@ def converted_text(
         raise InvalidArgument("the query is nested too deeply") from None
 
 
-def _with_usual_types(
+def _with_traced_types(
     database: Any,
     text: str,
-    fields: Sequence[UsualType],
+    fields: Sequence[TracedType],
     register: Callable[[], dict[str, list[Column]]],
     *,
     may_bind: bool,
@@ -251,8 +251,8 @@ def _with_usual_types(
     """Each round that fails gives more fields one type in the whole query."""
     failures: list[Exception] = []
     while True:
-        for usual in fields:
-            usual.forget_uses()
+        for traced in fields:
+            traced.forget_uses()
         columns = register()
         try:
             converted = with_conversions(database, text, columns, may_bind=may_bind)
@@ -261,16 +261,16 @@ def _with_usual_types(
         except RecursionError:
             raise InvalidArgument("the query is nested too deeply") from None
         except Untraceable as problem:
-            for usual in problem.sources:
-                usual.stop_tracing()
+            for traced in problem.sources:
+                traced.stop_tracing()
         except (duckdb.BinderException, duckdb.ParserException) as error:
             refusals = (each.refusal for each in fields if each.is_computed and each.refusal)
             failures += [*map(InvalidArgument, refusals), error]
             if not fall_back(fields):
                 raise failures[0] from None
         else:
-            for usual in fields:
-                usual.check()
+            for traced in fields:
+                traced.check()
             return converted
 
 
@@ -279,5 +279,5 @@ def register_views(database: Any, views: Sequence[FileView]) -> dict[str, list[C
     columns = {}
     for view in views:
         view.create(database)
-        columns[f"{view.schema}.{view.alias}".lower()] = columns_of(view.names, view.usual_types)
+        columns[f"{view.schema}.{view.alias}".lower()] = columns_of(view.names, view.traced_types)
     return columns

@@ -1,4 +1,4 @@
-"""Follows columns with a usual type through the joins, subqueries and unions of a query.
+"""Follows columns with a traced type through the joins, subqueries and unions of a query.
 
 A column such as `101, 102, "12B"` has a type that keeps all its values, whatever the query is. So
 selecting and grouping need no care. A part that this module does not know raises Untraceable.
@@ -20,8 +20,8 @@ from .scopes import (
     UNKNOWN_COLUMNS,
     Column,
     Scope,
+    Traced,
     Untraceable,
-    Usual,
     has_unknown,
     inside,
     is_mixed,
@@ -40,16 +40,16 @@ LEFT_JOINS: Final = ("INNER", "LEFT", "SEMI", "ANTI")
 def with_conversions(
     database: Any, text: str, tables: Mapping[str, Sequence[Column]], *, may_bind: bool
 ) -> str:
-    """Return the query with its conversions, and note them in the usual types of the columns.
+    """Return the query with its conversions, and note them in the traced types of the columns.
 
     The names of the tables are in lower case. Raises Untraceable.
     """
-    if not any(column.usual for columns in tables.values() for column in columns):
+    if not any(column.traced for columns in tables.values() for column in columns):
         return text
     trees = Trees(database)
     query = trees.query(text)
     result = Tracer(database, trees, may_bind=may_bind).query(query, Scope(tables))
-    for source in sources_of(column.usual for column in result):
+    for source in sources_of(column.traced for column in result):
         source.is_in_result = True
     return trees.text_of_query(query) if trees.edit_count else text
 
@@ -57,9 +57,9 @@ def with_conversions(
 class Converter(Protocol):
     """Edits the expressions that a tracer finds. See `Conversions`."""
 
-    def visit(self, node: Node, scope: Scope) -> Usual: ...
+    def visit(self, node: Node, scope: Scope) -> Traced: ...
     def compute(self, node: Node, scope: Scope) -> None: ...
-    def sort_keys(self, order: Node, expression: Node, usual: Usual) -> list[Node]: ...
+    def sort_keys(self, order: Node, expression: Node, traced: Traced) -> list[Node]: ...
 
 
 class Tracer:
@@ -105,7 +105,7 @@ class Tracer:
         if has_unknown(every):
             stop_tracing(every)
         if kind in ("EXCEPT", "INTERSECT"):  # Equal numbers in text may differ in spelling.
-            stop_tracing(each for each in every if not has_json(each.usual))
+            stop_tracing(each for each in every if not has_json(each.traced))
         if kind == "UNION_BY_NAME":
             columns = [each for each in every if named(every, each.name) is each]
             alike = [[named(result, each.name) or each for result in results] for each in columns]
@@ -114,41 +114,41 @@ class Tracer:
 
         united = []
         for index, same in enumerate(alike):
-            usual = _united(same)
+            traced = _united(same)
             # Beside other values, text with words stays text.
-            is_kept = is_mixed(usual) and not has_json(usual) and combined(usual[()]).has_words
-            if usual and not is_kept and not all(each.usual for each in same):
-                if kind == "UNION_BY_NAME" or not is_mixed(usual) or not has_json(usual):
-                    raise Untraceable(usual)
-                usual = self._with_ordinary(operands_of(node), same, index)
-            united.append(same[0]._replace(usual=usual))
+            is_kept = is_mixed(traced) and not has_json(traced) and combined(traced[()]).has_words
+            if traced and not is_kept and not all(each.traced for each in same):
+                if kind == "UNION_BY_NAME" or not is_mixed(traced) or not has_json(traced):
+                    raise Untraceable(traced)
+                traced = self._with_ordinary(operands_of(node), same, index)
+            united.append(same[0]._replace(traced=traced))
         return united
 
-    def _with_ordinary(self, parts: list[Node], columns: list[Column], index: int) -> Usual:
+    def _with_ordinary(self, parts: list[Node], columns: list[Column], index: int) -> Traced:
         """Keep the values of a column that some parts of a UNION have as text or as integers."""
-        usual = _united(columns)
-        own = combined(usual[()])
+        traced = _united(columns)
+        own = combined(traced[()])
         if not self._may_bind:
-            raise Untraceable(usual)
+            raise Untraceable(traced)
         try:
             bound = [self._database.sql(self._trees.text_of_query(part)) for part in parts]
         except duckdb.Error:  # A part needs the query around it.
-            raise Untraceable(usual) from None
+            raise Untraceable(traced) from None
         pairs = zip(bound, columns, strict=True)
-        kinds = {str(rows.types[index]).lower() for rows, column in pairs if not column.usual}
+        kinds = {str(rows.types[index]).lower() for rows, column in pairs if not column.traced}
         is_text = "varchar" in kinds
         holds_all = own.name != "boolean" and kinds <= {own.name, "integer", "bigint", '"null"'}
         if not is_text and not holds_all:
-            raise Untraceable(usual)
+            raise Untraceable(traced)
         template = own.as_text if is_text else f"to_json(_0::{own.name})"
         for part, rows, column in zip(parts, bound, columns, strict=True):
-            if bool(column.usual) == is_text:
+            if bool(column.traced) == is_text:
                 items = (f"#{at} as {quoted_name(name)}" for at, name in enumerate(rows.columns, 1))
                 outer = self._trees.query(f"select {', '.join(items)} from (select 1)")
                 outer["from_table"]["subquery"]["node"] = dict(part)
                 self._trees.wrap(outer["select_list"][index], template)
                 overwrite(part, outer)
-        return {} if is_text else usual
+        return {} if is_text else traced
 
     def _select(self, node: Node, scope: Scope) -> list[Column]:
         available = self._table(node["from_table"], scope)
@@ -183,7 +183,7 @@ class Tracer:
         for group in node["group_expressions"]:
             self._conversions.visit(group, scope)
 
-    def _grouped(self, node: Node, selected: list[Column], scope: Scope) -> list[Usual]:
+    def _grouped(self, node: Node, selected: list[Column], scope: Scope) -> list[Traced]:
         """Visit the keys of GROUP BY, and return them with those of DISTINCT."""
         keys = list(node["group_expressions"])
         takes_all = node["aggregate_handling"] == "FORCE_AGGREGATES"
@@ -191,28 +191,28 @@ class Tracer:
             if modifier["type"] == "DISTINCT_MODIFIER":
                 keys += deepcopy(modifier["distinct_on_targets"])  # They are edited later.
                 takes_all |= not modifier["distinct_on_targets"]
-        found = [each.usual for each in selected] if takes_all else []
+        found = [each.traced for each in selected] if takes_all else []
         for key in keys:
             if position := int(constant_of(key, "INTEGER") or 0):
-                found += [each.usual for each in selected[position - 1 : position]]
+                found += [each.traced for each in selected[position - 1 : position]]
             else:
                 found.append(self._conversions.visit(key, scope))
         return found
 
     def _as_aggregate(self, column: Column) -> Column:
         """After GROUP BY ALL, DuckDB sorts only by selected expressions and by aggregates."""
-        if not column.usual or column.node is None or has_picking_call(column.node):
+        if not column.traced or column.node is None or has_picking_call(column.node):
             return column
         return column._replace(node=self._trees.expression("any_value(_0)", column.node))
 
     def _item(self, item: Node, scope: Scope) -> Column:
         written = deepcopy(item)
-        usual = self._conversions.visit(item, scope)
+        traced = self._conversions.visit(item, scope)
         if item != written and not item["alias"] and item["class"] != "COLUMN_REF":
             item["alias"] = self._trees.text_of(written)
         name = item["alias"] or item.get("column_names", [""])[-1]
-        text = self._trees.text_of(written).lower() if usual else ""
-        return Column(name or text, usual, node=item, written=text)
+        text = self._trees.text_of(written).lower() if traced else ""
+        return Column(name or text, traced, node=item, written=text)
 
     def _star(self, star: Node, available: list[Column], scope: Scope) -> list[Column]:
         table = star["relation_name"].lower()
@@ -226,8 +226,8 @@ class Tracer:
                     without["qualified_exclude_list"]
                 )
         elif not (columns := [each for each in available if each.table == table]):  # A struct.
-            usual = scope.find([table])
-            fields = [Column(at[0], inside(usual, at[0]), table) for at in usual if at]
+            traced = scope.find([table])
+            fields = [Column(at[0], inside(traced, at[0]), table) for at in traced if at]
             columns = [UNKNOWN_COLUMNS, *fields]
         if star.get("expr"):  # COLUMNS chooses some of them, so their positions are unknown.
             stop_tracing(each for each in available if each.is_ambiguous)  # It would take both.
@@ -245,7 +245,7 @@ class Tracer:
             own = column._replace(name=names[0] if names else column.name, node=None)
             if expression := replaced.get(column.name.lower()):
                 own = Column(own.name, self._conversions.visit(expression, scope), node=expression)
-            elif column.usual and column.name:
+            elif column.traced and column.name:
                 own = own._replace(node=self._trees.expression(_full_name(column)))
             found.append(own)
         return found
@@ -270,7 +270,7 @@ class Tracer:
             column = Column("", self._conversions.visit(key, scope))
         elif key["class"] != "COLUMN_REF" and not position:
             self._conversions.visit(key, scope)
-        return self._conversions.sort_keys(order, column.node or key, column.usual)
+        return self._conversions.sort_keys(order, column.node or key, column.traced)
 
     def _table(self, node: Node, scope: Scope) -> list[Column]:
         kind = node["type"]
@@ -292,8 +292,8 @@ class Tracer:
             stop_tracing(self._table(node["source"], scope))
         elif kind == "TABLE_FUNCTION":
             call = node["function"]
-            if usual := self._conversions.visit(call, scope):
-                columns = [Column(call["function_name"], usual)]
+            if traced := self._conversions.visit(call, scope):
+                columns = [Column(call["function_name"], traced)]
             elif function_of(call) in ("query", "query_table"):
                 names = [constant_of(each, "STRING") or "" for each in operands_of(call)]
                 if len(names) == 1 and names[0].lower() in scope.tables:
@@ -305,7 +305,7 @@ class Tracer:
                 self._conversions.compute(expression, scope)
         alias = (node["alias"] or node.get("table_name", "")).lower()
         columns = renamed(columns, node.get("column_name_alias", ()))
-        return [Column(column.name, column.usual, alias, node) for column in columns]
+        return [Column(column.name, column.traced, alias, node) for column in columns]
 
     def _join(self, node: Node, scope: Scope) -> list[Column]:
         left = self._table(node["left"], scope)
@@ -342,7 +342,7 @@ class Tracer:
 
     def _needs_conversion(self, keys: Sequence[Column]) -> bool:
         """True if the two keys of USING can't be compared as they are."""
-        are_json = all(has_json(key.usual) for key in keys if key.usual)
+        are_json = all(has_json(key.traced) for key in keys if key.traced)
         return _kinds_of(keys[0]) != _kinds_of(keys[1]) or not are_json
 
     def _optional(self, columns: list[Column]) -> list[Column]:
@@ -355,7 +355,7 @@ class Tracer:
             columns.append(columns[0]._replace(name=name))
         key = named(columns, name)
         if key is None or key.node is None or key.is_merged or key.is_hidden:
-            raise Untraceable(*(each.usual for each in keys))
+            raise Untraceable(*(each.traced for each in keys))
         self._trees.edit_count += 1
         table = key.table
         if not key.node["alias"] and (not table or has_unknown(columns)):
@@ -389,7 +389,7 @@ def _by_position(orders: list[Node], selected: list[Column], trees: Trees) -> li
 
 
 def _kinds_of(column: Column) -> object:
-    return {place: (each[0].name, each[0].is_json) for place, each in column.usual.items()}
+    return {place: (each[0].name, each[0].is_json) for place, each in column.traced.items()}
 
 
 def _means(name: str | Node, column: Column) -> bool:
@@ -398,10 +398,10 @@ def _means(name: str | Node, column: Column) -> bool:
     return own.lower() == column.name.lower() and table.lower() in ("", column.table)
 
 
-def _united(columns: Sequence[Column]) -> Usual:
-    """Return the usual types of a column in a UNION. Raises Untraceable if they differ."""
-    mixed = [column for column in columns if column.usual]
+def _united(columns: Sequence[Column]) -> Traced:
+    """Return the traced types of a column in a UNION. Raises Untraceable if they differ."""
+    mixed = [column for column in columns if column.traced]
     if any(_kinds_of(column) != _kinds_of(mixed[0]) for column in mixed):
         stop_tracing(mixed)
-    places = mixed[0].usual if mixed else ()
-    return {at: tuple(each for column in mixed for each in column.usual[at]) for at in places}
+    places = mixed[0].traced if mixed else ()
+    return {at: tuple(each for column in mixed for each in column.traced[at]) for at in places}

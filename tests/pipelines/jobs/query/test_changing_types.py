@@ -13,6 +13,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
+import raftlog
 from raftlog import Record
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss
 from tests.pipelines.jobs.query import judge
@@ -108,6 +109,14 @@ def test_a_star_keeps_a_number_and_a_word_of_one_step(pipeline: Pipeline) -> Non
     pipeline.send(*(at(0, **row) for row in rows))
     pipeline.run("select * from {topic}")
     assert sorted(pipeline.rows(), key=lambda row: (row["id"], str(row["empty"])))[1:] == rows
+
+
+def test_the_readers_of_a_target_get_a_late_word(pipeline: Pipeline) -> None:
+    for code in (49, "DE"):
+        pipeline.send(at(0, code=code))
+        pipeline.run("select * from {topic}")
+    codes = raftlog.read(pipeline.target, timeout_s=30).read_all()["code"]
+    assert sorted(codes.to_pylist()) == ['"DE"', "49"]
 
 
 def test_a_fraction_keeps_an_earlier_long_exact(pipeline: Pipeline) -> None:

@@ -48,13 +48,14 @@ class MemoryTopic(TableClient):
         self.warnings = []
         self.send(*values)
 
-    def send(self, *values, keys=None):
+    def send(self, *values, keys=None, headers=None):
         """Send JSON texts as they are, and other values as JSON. By default, each key is new."""
+        pairs = list((headers or {}).items())
         for index, value in enumerate(values):
             offset = len(self.records)
             text = value if isinstance(value, str) else json.dumps(value)
             key = str(offset if keys is None else keys[index])
-            cells = (0, offset, FIRST_MS + offset, key.encode(), text.encode(), [])
+            cells = (0, offset, FIRST_MS + offset, key.encode(), text.encode(), pairs)
             self.records.append(dict(zip(RAW.names, cells, strict=True)))
 
     def sink(self, store, *types, **options):
@@ -133,6 +134,12 @@ class MemoryStore(LakeStore):
 
     def column(self, name="v"):
         return self.read()[name].to_pylist()
+
+    def set_column(self, name, cells):
+        """Change the cells, as another program would."""
+        rows = self.read()
+        column = pa.array(cells, rows[name].type)
+        self._write(self.state, {}, [rows.set_column(rows.schema.names.index(name), name, column)])
 
     def forget_summaries(self):
         """Make it a table of layout 4. Its rows must not need their bytes."""

@@ -56,8 +56,7 @@ def test_a_table_follows_the_types_of_its_records(
     assert not lake.errors.path.exists()
     if not upserts:
         assert lake.column("at") == [{"x": [1]}, None, {"x": [0.5, None]}, None]
-        with pytest.warns(RuntimeWarning, match="sent with these bytes"):
-            raftlog.write(copy := topic_with(), lake.read().drop_columns(["any", "at"]))
+        raftlog.write(copy := topic_with(), lake.read().drop_columns(["any", "at"]))
         assert [json.loads(each.value)["code"] for each in admin.consume(copy)] == [
             49,
             "NA",

@@ -101,6 +101,38 @@ def test_each_row_gives_back_its_values(upserts, runs):
     assert values_of([each and parsed(each) for each in store.column()]) == values_of(sent)
 
 
+@both_kinds
+@pytest.mark.parametrize("cell", [None, 7], ids=["erased", "corrected"])
+def test_a_cell_that_another_program_has_changed_stays_so(upserts, cell):
+    store = filled(topic := MemoryTopic({"v": 10001, "w": "n/a"}, {"w": 3}), upserts=upserts)
+    store.set_column("v", [cell, None])
+    topic.send({"v": "01234", "w": "x"})
+    topic.sink(store, upserts=upserts)
+    assert store.column() == [cell and str(cell), None, "01234"]
+    assert store.column("w") == ["n/a", "3", "x"]
+    assert b"10001" not in b"".join(filter(None, store.column("_raw_value")))
+
+
+def test_a_row_with_a_placeholder_keeps_its_words_and_its_earlier_value():
+    topic = MemoryTopic({"v": 49, "w": "long"}, {"v": 33})
+    topic.send({"v": "NA", "w": "__debezium_unavailable_value"}, keys=[0])
+    store = filled(topic, upserts=True)
+    topic.send({"v": "DE", "w": [1]})
+    topic.sink(store, upserts=True)
+    assert (store.column(), store.column("w")) == (["33", "NA", "DE"], [None, '"long"', "[1]"])
+
+
+@both_kinds
+def test_a_column_follows_a_header_that_names_json(upserts):
+    """A continuous query writes such headers when it meets a word among numbers."""
+    topic = MemoryTopic()
+    store = MemoryStore()
+    for value, kind in (49, b"long"), ("DE", b"json"):
+        topic.send({"v": value}, headers={"raftlog.types": b"v=" + kind})
+        topic.sink(store, upserts=upserts)
+    assert store.column() == filled(topic, upserts=upserts).column() == ["49", '"DE"']
+
+
 @pytest.mark.parametrize("table", ["partitioned", "old", "old with upserts"])
 @given(runs=all_runs, way=st.sampled_from([0, -1]))
 def test_a_table_that_cannot_widen_stops_with_advice_that_works(table, runs, way):

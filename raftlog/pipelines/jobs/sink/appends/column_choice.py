@@ -25,7 +25,13 @@ from raftlog.pipelines.tables.formats.misfits import Misfit, declaration_of
 from raftlog.pipelines.tables.formats.places import simple_types, type_at, values_at
 from raftlog.pipelines.tables.formats.rule import Change, Source
 from raftlog.pipelines.tables.formats.summary import Summary
-from raftlog.pipelines.tables.formats.types import NESTED_FIELDS_MAX, UNKNOWN, VALUE, is_number
+from raftlog.pipelines.tables.formats.types import (
+    JSON,
+    NESTED_FIELDS_MAX,
+    UNKNOWN,
+    VALUE,
+    is_number,
+)
 
 from ..stored_values import summary_of_numbers
 from ..stores.layout import Layout, column_type
@@ -180,10 +186,10 @@ class ColumnChoice:
         for place, value in values.items():
             if type_at(layout.values.type, place) != UNKNOWN:
                 causes.setdefault(self._column_of(place), cause_of(value))
-        is_best = growth.best == growth.usual or (
+        is_best = growth.best == growth.fallback or (
             self._is_young() and self._obstacle(growth.best) is None
         )
-        self._adopt(growth.best if is_best else growth.usual, causes)
+        self._adopt(growth.best if is_best else growth.fallback, causes)
         for outer, old, new in growth.declared_renamings + growth.renamings * (not is_best):
             warning = (
                 f"{self._store.place}: the schema has renamed {text_of_place((*outer, old))} to "
@@ -200,7 +206,8 @@ class ColumnChoice:
         if any(each.column == self._column_of(change.place) for each in partition_by):
             return False
         is_wider_number = change.place in scanned and is_number(change.new)
-        return is_wider_number or self._has_summary(change.place)
+        becomes_json = change.new == JSON and self._reader.layout.keeps_bytes
+        return is_wider_number or becomes_json or self._has_summary(change.place)
 
     def _has_summary(self, place: Place) -> bool:
         layout = self._reader.layout

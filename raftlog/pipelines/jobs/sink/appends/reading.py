@@ -17,7 +17,6 @@ from raftlog.clients.records.schemas.conversion import PARTS, subject_of
 from raftlog.clients.records.schemas.declared_types import Place
 from raftlog.clients.records.schemas.registry import SchemaRegistry
 from raftlog.pipelines.tables import SAMPLE_DEFAULT
-from raftlog.pipelines.tables.changes.plain_json import stays_text
 from raftlog.pipelines.tables.client import NO_REGISTRY, TableClient
 from raftlog.pipelines.tables.columns import ERROR, PARTITION, RAW_KEY, RAW_VALUE
 from raftlog.pipelines.tables.declared import Declared, Wanted, option_for_keys
@@ -50,7 +49,7 @@ class Growth(NamedTuple):
     """Two layouts that have the new fields of some records, and the wider types of plain JSON."""
 
     best: Layout  # This one also has the types of first keys, and the new names of schemas.
-    usual: Layout
+    fallback: Layout
     refused: list[Change]
     renamings: list[Renaming]  # Only `best` has them.
     declared_renamings: list[Renaming]  # None has them, because declared columns never change.
@@ -199,7 +198,6 @@ class LayoutReader:
             for field, column in zip(values.type, rows.columns, strict=False)
             if source((field.name,)) == Source.GUESSED or types.is_nested(field.type)
             if field.name in values.summary.fields
-            if field.type != pa.string() or not stays_text(values.summary.fields[field.name])
         }
         if not guessed:
             return values.summary
@@ -281,7 +279,7 @@ class LayoutReader:
         keys, _ = self._grown(self.layout.keys, key_survey)
         values, refused = grown(old, survey)
         is_first_key = self.layout.keys == Fields()
-        usual = self.layout._replace(
+        fallback = self.layout._replace(
             keys=keys.in_text_column() if is_first_key else keys, values=values
         )
         renamings = [each for each in survey.renamings() if renamed(old, [each]) != old]
@@ -294,7 +292,7 @@ class LayoutReader:
             and type_at(old.type, (*each.outer, each.old)) != UNKNOWN
         ]
         best = self.layout._replace(keys=keys, values=values)
-        return Growth(best, usual, refused, renamings, declared)
+        return Growth(best, fallback, refused, renamings, declared)
 
     def _surveys(
         self, layout: Layout, sample: Iterable[pa.RecordBatch], declared: Declared

@@ -89,8 +89,11 @@ class Fields(NamedTuple):
 
     def is_guessed(self, place: Place, field: Field | None = None) -> bool:
         """A declared part also declares that there is an object or a list around it."""
-        has_declared_part = any(each[: len(place)] == place for each in self.declared)
-        return (field or self.field).source(place) == Source.GUESSED and not has_declared_part
+        is_guessed = (field or self.field).source(place) == Source.GUESSED
+        return is_guessed and not self._has_declared_part(place)
+
+    def _has_declared_part(self, place: Place) -> bool:
+        return any(each[: len(place)] == place for each in self.declared)
 
     def grown(
         self,
@@ -121,6 +124,9 @@ class Fields(NamedTuple):
 
         def may_change(change: Change) -> bool:
             is_open = self.is_guessed(change.place, field) or change.place in stored
+            # The header of a query's results names JSON if the type that it guessed was wrong.
+            if change.new == JSON and not (self.has_schemas or survey.has_schemas):
+                is_open = not self._has_declared_part(change.place)
             return change.old == UNKNOWN or (is_open and allows(change))
 
         decision = decide(field, survey.summary, allows=may_change)

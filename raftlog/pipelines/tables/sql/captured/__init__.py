@@ -2,7 +2,7 @@
 
 Columns keep their types. Only the expressions that need it get a conversion.
 A conversion is a template of SQL, in which `_0`, `_1` and so on stand for the operands.
-The tracer carries a `Usual` for each expression. Here that maps `()` to the `Meaning` of the value
+The tracer carries a `Traced` for each expression. Here that maps `()` to the `Meaning` of the value
 itself, and `(ITEM,)` to that of an array's items. It is empty if nothing is known.
 
 queries.py      follows the columns through a query, with the tracer of ../tracing.py

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from ...changes.meanings import Meaning
 from ...query_uses import Node
-from ..scopes import Usual, sources_of
+from ..scopes import Traced, sources_of
 from ..tree import Trees
 
 
@@ -16,32 +16,32 @@ class Value(NamedTuple):
     """An expression. The name of its meaning is empty if that is unknown."""
 
     node: Node
-    usual: Usual
+    traced: Traced
 
     @property
     def meaning(self) -> Meaning:
-        return meaning_of(self.usual)
+        return meaning_of(self.traced)
 
 
-def meanings_in(found: Iterable[Usual]) -> list[Meaning]:
+def meanings_in(found: Iterable[Traced]) -> list[Meaning]:
     """Return the meanings of values, and of their items and fields."""
     return [each for each in sources_of(found) if isinstance(each, Meaning)]
 
 
-def meaning_of(usual: Usual) -> Meaning:
-    return next((each for each in usual.get((), ()) if isinstance(each, Meaning)), Meaning(""))
+def meaning_of(traced: Traced) -> Meaning:
+    return next((each for each in traced.get((), ()) if isinstance(each, Meaning)), Meaning(""))
 
 
-def columns_in(found: Iterable[Usual]) -> tuple[str, ...]:
+def columns_in(found: Iterable[Traced]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(name for each in meanings_in(found) for name in each.columns))
 
 
-def derived(meaning: Meaning, values: Sequence[Value] = ()) -> Usual:
+def derived(meaning: Meaning, values: Sequence[Value] = ()) -> Traced:
     """Return the meaning of a result, with the columns of its operands and what they hold."""
     operands = [each.meaning for each in values]
     result = replace(
         meaning,
-        columns=columns_in(each.usual for each in values),
+        columns=columns_in(each.traced for each in values),
         has_nulls=any(each.has_nulls for each in operands),
         has_trailing_zeros=meaning.name == "jsonb"
         and any(each.has_trailing_zeros for each in operands),
@@ -54,13 +54,13 @@ def derived(meaning: Meaning, values: Sequence[Value] = ()) -> Usual:
     return {(): (result,)}
 
 
-def with_nulls(usual: Usual, *, has_nulls: bool = True) -> Usual:
-    return {(): (replace(meaning_of(usual), has_nulls=has_nulls),)} if () in usual else usual
+def with_nulls(traced: Traced, *, has_nulls: bool = True) -> Traced:
+    return {(): (replace(meaning_of(traced), has_nulls=has_nulls),)} if () in traced else traced
 
 
-def nullable(usual: Usual) -> Usual:
+def nullable(traced: Traced) -> Traced:
     """Like `with_nulls`, but also for a value of which nothing is known."""
-    return with_nulls(usual or derived(Meaning("")))
+    return with_nulls(traced or derived(Meaning("")))
 
 
 def place_of(node: Node) -> object:
@@ -87,7 +87,7 @@ class Editor:
 
     def replace(self, node: Node, template: str, *values: Value) -> None:
         self.is_edited = True
-        self.converted.update(columns_in(each.usual for each in values))
+        self.converted.update(columns_in(each.traced for each in values))
         self.trees.replace(node, template, *(each.node for each in values))
 
     def convert(self, node: Node, template: str, *values: Value) -> None:
@@ -108,5 +108,5 @@ class Editor:
 
 
 def _about(values: Sequence[Value], problem: str) -> str:
-    columns = ", ".join(columns_in(each.usual for each in values))
+    columns = ", ".join(columns_in(each.traced for each in values))
     return f"{columns}: {problem}" if columns else problem

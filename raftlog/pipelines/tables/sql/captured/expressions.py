@@ -21,7 +21,7 @@ from ...query_uses import (
     operands_of,
 )
 from ..conversions import EQUAL, OF_WHOLE_LIST, OF_WHOLE_VALUE, PICKING, UNEQUAL
-from ..scopes import Column, Scope, Usual, below, inside, stop_tracing
+from ..scopes import Column, Scope, Traced, below, inside, stop_tracing
 from ..tree import expressions_in
 from . import floats, numbers, texts
 from .editor import (
@@ -123,15 +123,15 @@ class Expressions:
     def compute(self, node: Node, scope: Scope) -> None:
         self.visit(node, scope)
 
-    def visit(self, node: Node, scope: Scope) -> Usual:
+    def visit(self, node: Node, scope: Scope) -> Traced:
         """Edit an expression. Raises Untraceable."""
         outer = self._editor.place
         self._editor.place = place_of(node)
-        usual = self._visit(node, scope)
+        traced = self._visit(node, scope)
         self._editor.place = outer
-        return usual
+        return traced
 
-    def _visit(self, node: Node, scope: Scope) -> Usual:
+    def _visit(self, node: Node, scope: Scope) -> Traced:
         kind = str(node.get("type"))
         if kind == "COLUMN_REF":
             if node["column_names"][0].lower() == "current_date":
@@ -151,17 +151,17 @@ class Expressions:
             self._cast_operand = node["child"]
         values = self._values(operands_of(node) or list(expressions_in(node)), scope)
         if kind == "CASE_EXPR":  # PostgreSQL prefers the type of ELSE.
-            usual = self._choice([values[-1], *values[:-1]])
-            return nullable(usual) if any(each.meaning.has_nulls for each in values) else usual
+            traced = self._choice([values[-1], *values[:-1]])
+            return nullable(traced) if any(each.meaning.has_nulls for each in values) else traced
         if kind == "OPERATOR_COALESCE":
             has_nulls = all(each.meaning.has_nulls for each in values)
             return with_nulls(self._choice(values), has_nulls=has_nulls)
         if kind == "ARRAY_CONSTRUCTOR":
             return below(ITEM, self._choice(values))
         if kind == "ARRAY_EXTRACT":
-            return with_nulls(inside(values[0].usual, ITEM))
+            return with_nulls(inside(values[0].traced, ITEM))
         if kind in ("ARRAY_SLICE", "OPERATOR_TRY"):
-            return values[0].usual
+            return values[0].traced
         if kind == "LAMBDA" and values[0].meaning.name == "jsonb":  # DuckDB parses `->` as this.
             if CONDITION.fullmatch(values[-1].node["type"]):
                 problem = "`->` takes the whole condition after it as its key"
@@ -188,13 +188,13 @@ class Expressions:
 
     def _check_rows(self, values: Sequence[Value]) -> None:
         rows = [each for each in values if function_of(each.node) == "row"]
-        fields = meanings_in(each.usual for each in rows)
+        fields = meanings_in(each.traced for each in rows)
         if any(each.has_nulls and each.columns for each in fields):
             problem = "a null in a row counts as a value; write a condition for each column"
             self._editor.refuse(rows, problem)
 
-    def sort_keys(self, order: Node, expression: Node, usual: Usual) -> list[Node]:
-        key = Value(deepcopy(expression) | {"alias": ""}, usual)
+    def sort_keys(self, order: Node, expression: Node, traced: Traced) -> list[Node]:
+        key = Value(deepcopy(expression) | {"alias": ""}, traced)
         is_default = order["type"] == "DESCENDING" and order["null_order"] == "ORDER_DEFAULT"
         if is_default and (key.meaning.has_nulls or key.meaning.columns):
             order = order | {"null_order": "NULLS FIRST"}
@@ -210,15 +210,15 @@ class Expressions:
     def _values(self, nodes: Sequence[Node], scope: Scope) -> list[Value]:
         return [Value(each, self.visit(each, scope)) for each in nodes]
 
-    def _choice(self, values: Sequence[Value]) -> Usual:
+    def _choice(self, values: Sequence[Value]) -> Traced:
         return texts.with_collation_of_choice(self._editor, self._with_one_form(values), values)
 
-    def _with_one_form(self, values: Sequence[Value]) -> Usual:
+    def _with_one_form(self, values: Sequence[Value]) -> Traced:
         """Edit the possible results of CASE or the like, so that they have one form."""
         typed = [each for each in values if not _is_untyped(each.node)]
-        if not any(() in each.usual for each in typed):
+        if not any(() in each.traced for each in typed):
             # Another list may need more digits, so only the meanings of texts are sure to hold.
-            lists = [each.usual for each in typed]
+            lists = [each.traced for each in typed]
             return next((one for one in lists if any(at.is_text for at in meanings_in([one]))), {})
         first = typed[0].meaning
         if texts.has_other_text(first, values):
@@ -239,7 +239,7 @@ class Expressions:
             meaning = replace(meaning, is_uneven=True)
         return derived(texts.with_new_labels(meaning, meanings), values)
 
-    def _cast(self, node: Node, value: Value) -> Usual:
+    def _cast(self, node: Node, value: Value) -> Traced:
         editor = self._editor
         name = node["type_expr"].get("type_name", "").lower()
         sizes = [constant_of(each, "INTEGER") for each in node["type_expr"].get("children", ())]
@@ -293,7 +293,7 @@ class Expressions:
             self._editor.wrap(value, "_0::timestamptz")
             self._editor.settle()
 
-    def _subquery(self, node: Node, scope: Scope) -> Usual:
+    def _subquery(self, node: Node, scope: Scope) -> Traced:
         query = node["subquery"]["node"]
         columns = self._visit_query(query, scope)
         if node["subquery_type"].endswith("EXISTS") or not columns:
@@ -301,11 +301,11 @@ class Expressions:
         if not node.get("child"):
             is_count = function_of(columns[0].node or {}).startswith("count")
             has_one_row = is_count and not (query.get("group_expressions") or query.get("having"))
-            return with_nulls(columns[0].usual, has_nulls=not has_one_row)
+            return with_nulls(columns[0].traced, has_nulls=not has_one_row)
         # This is IN, ANY or ALL.
         (outer,) = self._values([node["child"]], scope)
         selected = self._trees.query("select item from (select 1) items(item)")
-        item = Value(selected["select_list"][0], columns[0].usual if len(columns) == 1 else {})
+        item = Value(selected["select_list"][0], columns[0].traced if len(columns) == 1 else {})
         is_ordered = node["comparison_type"] not in EQUALITIES
         texts.compare(self._editor, [outer, item], is_ordered=is_ordered)
         numbers.compare_reals(self._editor, [outer, item])
@@ -315,7 +315,7 @@ class Expressions:
         has_nulls = outer.meaning.has_nulls or item.meaning.has_nulls
         return derived(Meaning(""), [outer, item]) if has_nulls else {}
 
-    def _call(self, node: Node, scope: Scope) -> Usual:
+    def _call(self, node: Node, scope: Scope) -> Traced:
         editor = self._editor
         function = function_of(node)
         sort_keys = self._clauses(node, scope)
@@ -326,21 +326,21 @@ class Expressions:
             texts.compare(editor, values, is_ordered=False)
         elif node.get("distinct") and function in ("list", "array_agg"):
             texts.check_groups(editor, values[0])
-        usual = self._picked(node, values)
-        if usual is None:
+        traced = self._picked(node, values)
+        if traced is None:
             values = floats.with_reals(editor, function, self._arguments(node, values))
             self._check_call(node, values)
             result = self._converted(node, values) or self._computed(node, values)
             result = floats.completed(result, function, values)
-            usual = derived(result, values)
+            traced = derived(result, values)
         if function in ("replace", "regexp_replace") and len(values) > 1:
-            usual = texts.after_replacing(usual, values[1])
+            traced = texts.after_replacing(traced, values[1])
         if function == "count":
-            return with_nulls(usual, has_nulls=False)
+            return with_nulls(traced, has_nulls=False)
         if function in PERCENTILES and any(each.meaning.has_nulls for each in sort_keys):
-            return derived(meaning_of(usual), sort_keys)
+            return derived(meaning_of(traced), sort_keys)
         may_be_null = _may_lack_rows(node) or GIVING_NULL.fullmatch(function)
-        return with_nulls(usual) if may_be_null else usual
+        return with_nulls(traced) if may_be_null else traced
 
     def _clauses(self, node: Node, scope: Scope) -> list[Value]:
         """Edit the clauses of an aggregate or a window, and return the keys of its ORDER BY."""
@@ -365,10 +365,10 @@ class Expressions:
             self._editor.settle()
         if function == "string_agg" and call.get("distinct"):  # Its key must equal its argument.
             key = texts.as_argument(self._editor, key)
-        order.update(self.sort_keys(order, key.node, key.usual)[0])
+        order.update(self.sort_keys(order, key.node, key.traced)[0])
         return key
 
-    def _picked(self, node: Node, values: list[Value]) -> Usual | None:
+    def _picked(self, node: Node, values: list[Value]) -> Traced | None:
         """Edit a call that passes values on. Return None for other calls."""
         editor = self._editor
         function = function_of(node)
@@ -381,10 +381,10 @@ class Expressions:
                 node.update(
                     {at: call[at] for at in ("function_name", "qualified_name", "arguments")}
                 )
-            return first.usual
+            return first.traced
         if function in ("greatest", "least"):
-            usual = self._choice(values)
-            meaning = meaning_of(usual)
+            traced = self._choice(values)
+            meaning = meaning_of(traced)
             texts.check_text(editor, values, is_ordered=True)
             if _sorts_by_key(meaning) or meaning.name == "interval":
                 items = f"[{', '.join(f'_{index}' for index in range(len(values)))}]"
@@ -394,16 +394,16 @@ class Expressions:
                 keys = f"list_transform({items}, lambda item: {key})"
                 best = f"list_{'min' if function == 'least' else 'max'}({keys})"
                 editor.replace(node, f"{items}[list_position({keys}, {best})]", *values)
-            return usual
+            return traced
         if function == "nullif" and len(values) == 2:
             if texts.needs_keys([each.meaning for each in values]):
-                copies = [Value(deepcopy(each.node), each.usual) for each in values]
+                copies = [Value(deepcopy(each.node), each.traced) for each in values]
                 texts.compare(editor, copies, is_ordered=False)
                 editor.replace(node, "case when _1 = _2 then null else _0 end", first, *copies)
-            return first.usual
+            return first.traced
         if function in BY_SECOND_ARGUMENT:
             texts.compare(editor, values[1:2], is_ordered=True)
-            return first.usual if len(values) == 2 else below(ITEM, first.usual)
+            return first.traced if len(values) == 2 else below(ITEM, first.traced)
         if PICKING.fullmatch(function):  # The third argument of `lag` is its default.
             return self._choice(values[::2])
         if function in ("if", "ifnull"):
@@ -415,9 +415,9 @@ class Expressions:
             return below(ITEM, derived(Meaning("text", collation=first.meaning.collation), values))
         if function in ("row", "struct_pack"):
             # Fields are not followed. A place that nothing unpacks keeps them for the warnings.
-            fields = tuple(meanings_in(each.usual for each in values))
+            fields = tuple(meanings_in(each.traced for each in values))
             return {(ITEM, ITEM): fields} if fields else {}
-        return inside(first.usual, ITEM) if function == "unnest" else None
+        return inside(first.traced, ITEM) if function == "unnest" else None
 
     def _arguments(self, node: Node, values: list[Value]) -> list[Value]:
         editor = self._editor
@@ -483,10 +483,10 @@ class Expressions:
             # In PostgreSQL, `.` also matches a line break.
             editor.replace(node, "regexp_matches(_0, _1, 's')", *values)
             return Meaning("boolean")
-        if function == "array_to_string" and columns_in([first.usual]) and len(values) == 2:
+        if function == "array_to_string" and columns_in([first.traced]) and len(values) == 2:
             template = "if(_0 is null, null, coalesce(array_to_string(_0, _1), ''))"
             editor.replace(node, template, *values)  # Only nulls give an empty text there.
-            items = meanings_in([first.usual])
+            items = meanings_in([first.traced])
             return Meaning("text", collation=max(each.collation for each in items))
         if function == "->>" and own.columns and constant_of(values[-1].node, "INTEGER") == "0":
             editor.replace(node, FIRST_ITEM, first)
@@ -518,7 +518,7 @@ class Expressions:
             return Meaning("")
         if editor.is_utc or not time.meaning.columns:
             return Meaning(TRUNCATED_DATE)
-        editor.convert(node, "_0::timestamptz", Value(node, time.usual))
+        editor.convert(node, "_0::timestamptz", Value(node, time.traced))
         return Meaning("")
 
     def _time_part(self, node: Node, part: str, values: list[Value]) -> Meaning:
@@ -530,7 +530,7 @@ class Expressions:
         is_numeric = operation_of(node) == "extract"
         scale = {"second": 6, "millisecond": 3, "epoch": 6}.get(part, 0)
         if part == "epoch" and is_numeric:
-            editor.replace(node, "_0::decimal(38,6)", Value(node, time.usual))
+            editor.replace(node, "_0::decimal(38,6)", Value(node, time.traced))
         elif part in ("second", "millisecond"):
             exact = f"microsecond(_0) * 0.{'1'.zfill(scale)}"
             editor.convert(node, exact if is_numeric else f"({exact})::double", time)
@@ -566,7 +566,7 @@ class Expressions:
             self._editor.replace(node, "to_microseconds(epoch_us(_0) - epoch_us(_1))", *values)
             return Meaning("interval")
         if function == "sum" and names == ["interval"] and not node.get("distinct"):
-            self._sum_intervals(node, values[0].usual)
+            self._sum_intervals(node, values[0].traced)
             return Meaning("interval")
         if function in ("+", "-") and names[0] in texts.TIMES:
             return Meaning(names[0])
@@ -593,9 +593,9 @@ class Expressions:
         if start["type"] != "VALUE_CONSTANT" or self._trees.text_of(start).startswith(("-", "(")):
             self._editor.replace(node, SUBSTRINGS[len(values)], *values)
 
-    def _sum_intervals(self, node: Node, usual: Usual) -> None:
+    def _sum_intervals(self, node: Node, traced: Traced) -> None:
         """DuckDB has no such sum. PostgreSQL adds months, days and the time separately."""
-        sums = [Value(deepcopy(node), usual) for _ in INTERVAL_PARTS]
+        sums = [Value(deepcopy(node), traced) for _ in INTERVAL_PARTS]
         for each, part in zip(sums, INTERVAL_PARTS, strict=True):
             self._trees.wrap(operands_of(each.node)[0], part)
         template = "to_months(_0::int) + to_days(_1::int) + to_microseconds(_2::bigint)"
@@ -626,7 +626,7 @@ def _is_untyped(node: Node) -> bool:
     return any(constant_of(node, kind) is not None for kind in ("STRING", "NULL_LITERAL"))
 
 
-def _constant(node: Node) -> Usual:
+def _constant(node: Node) -> Traced:
     if constant_of(node, "INTEGER"):
         return derived(Meaning("integer"))
     if found := re.fullmatch(r"-?[0-9]*\.([0-9]*)", constant_of(node, "NUMERIC") or ""):

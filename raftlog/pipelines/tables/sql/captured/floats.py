@@ -61,5 +61,5 @@ def completed(result: Meaning, function: str, values: Sequence[Value]) -> Meanin
 
 
 def divide(editor: Editor, node: Node, values: Sequence[Value]) -> None:
-    if columns_in(each.usual for each in values):
+    if columns_in(each.traced for each in values):
         editor.replace(node, CHECKED_QUOTIENT, *values)

@@ -128,7 +128,7 @@ def _reciprocal_of(divisor: Node) -> str | None:
 def average(editor: Editor, node: Node, value: Value) -> Meaning:
     """Edit `avg` of integers or numerics, which is their sum divided by their count."""
     parts = []
-    for function, meaning in (("sum", value.usual), ("count", {})):
+    for function, meaning in (("sum", value.traced), ("count", {})):
         call = editor.trees.expression(f"{function}(1)")
         names = {at: call[at] for at in ("function_name", "qualified_name") if at in node}
         parts.append(Value(deepcopy(node) | names, meaning))

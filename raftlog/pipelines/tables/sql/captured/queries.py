@@ -174,8 +174,8 @@ class _Tracer(Tracer):
             self._queries.pop()
 
     def _groups(self, node: Node, selected: list[Column], scope: Scope) -> None:
-        for usual in self._grouped(node, selected, scope):
-            texts.check_groups(self._editor, Value(node, usual))
+        for traced in self._grouped(node, selected, scope):
+            texts.check_groups(self._editor, Value(node, traced))
         has_totals = len(node["group_sets"]) > 1  # ROLLUP and CUBE add rows with null keys.
         # Without GROUP BY, an aggregate may get no rows.
         is_one_group = not node["group_sets"] and node["aggregate_handling"] != "FORCE_AGGREGATES"
@@ -184,7 +184,7 @@ class _Tracer(Tracer):
             is_key = has_totals and not _has_aggregate(item)
             is_sum = _is_aggregate(item) and not function_of(item).startswith("count")
             if is_key or (is_one_group and is_sum):
-                selected[index] = column._replace(usual=nullable(column.usual))
+                selected[index] = column._replace(traced=nullable(column.traced))
 
     def _keys(self, order: Node, selected: list[Column], scope: Scope) -> list[Node]:
         outermost, *inner = self._queries
@@ -202,7 +202,7 @@ class _Tracer(Tracer):
             own = Value(key, scope.find(names))
             cast = named(selected, self._trees.text_of(self._trees.expression("_0::text", key)))
             if cast and (own.meaning.is_text or own.meaning.name == "text"):
-                return self._conversions.sort_keys(order, key, cast.usual)
+                return self._conversions.sort_keys(order, key, cast.traced)
             if own.meaning.columns and any(_is_cast_of(each, names[0]) for each in selected):
                 problem = "ORDER BY means the column here, and its selected cast in PostgreSQL"
                 self._editor.refuse([own], f"{problem}; give the cast another name with `as`")
@@ -215,26 +215,28 @@ class _Tracer(Tracer):
             return [each for each in every if named(every, each.name) is each]
         united = []
         for same in zip(*results, strict=False):
-            values = [Value(each.node or node, each.usual) for each in same]
+            values = [Value(each.node or node, each.traced) for each in same]
             meanings = [each.meaning for each in values]
-            usual = next((each.usual for each in same if columns_in([each.usual])), same[0].usual)
-            own = meaning_of(usual)
+            traced = next(
+                (each.traced for each in same if columns_in([each.traced])), same[0].traced
+            )
+            own = meaning_of(traced)
             forms = {(each.name, each.size, each.is_text) for each in meanings if each.name}
             if own.name in numbers.EXACT or (own.is_real and not numbers.stays_real(meanings)):
-                usual = derived(numbers.common_number(meanings), values)
+                traced = derived(numbers.common_number(meanings), values)
             elif len(forms) > 1 and any(each.is_text for each in meanings):
                 problem = "the parts of the query have different types; cast them to one"
                 self._editor.refuse(values, problem)
             elif own.name == "char" and any(texts.lacks_padding(own, each) for each in values):
-                usual = derived(replace(own, is_uneven=True), values)
-            elif () in usual:
-                usual = derived(texts.with_new_labels(own, meanings), values)
+                traced = derived(replace(own, is_uneven=True), values)
+            elif () in traced:
+                traced = derived(texts.with_new_labels(own, meanings), values)
             if texts.has_other_text(own, values):
-                usual = derived(Meaning("text"), values)
-            usual = texts.with_collation_of_choice(self._editor, usual, values)
+                traced = derived(Meaning("text"), values)
+            traced = texts.with_collation_of_choice(self._editor, traced, values)
             if not keeps_duplicates(node):
-                texts.check_groups(self._editor, Value(node, usual))
-            united.append(same[0]._replace(usual=usual))
+                texts.check_groups(self._editor, Value(node, traced))
+            united.append(same[0]._replace(traced=traced))
         return united
 
     def _join(self, node: Node, scope: Scope) -> list[Column]:
@@ -244,22 +246,22 @@ class _Tracer(Tracer):
             if (
                 column.is_merged
                 and self._keeps_digits
-                and meaning_of(column.usual).name in numbers.EXACT
+                and meaning_of(column.traced).name in numbers.EXACT
             ):
-                keys = [Value(node, each.usual) for each in columns if named([each], column.name)]
+                keys = [Value(node, each.traced) for each in columns if named([each], column.name)]
                 common = numbers.common_number([each.meaning for each in keys])
-                columns[index] = column._replace(usual=derived(common, keys))
+                columns[index] = column._replace(traced=derived(common, keys))
         return columns
 
     def _recursive(self, columns: list[Column]) -> list[Column]:
         """A numeric can need more digits in each round, so it must not be cut to its first size."""
         return [
-            Column(each.name) if any(one.is_padded for one in meanings_in([each.usual])) else each
+            Column(each.name) if any(one.is_padded for one in meanings_in([each.traced])) else each
             for each in columns
         ]
 
     def _needs_conversion(self, keys: Sequence[Column]) -> bool:
-        return texts.needs_keys([meaning_of(each.usual) for each in keys])
+        return texts.needs_keys([meaning_of(each.traced) for each in keys])
 
     def _optional(self, columns: list[Column]) -> list[Column]:
-        return [each._replace(usual=with_nulls(each.usual)) for each in columns]
+        return [each._replace(traced=with_nulls(each.traced)) for each in columns]

@@ -11,7 +11,7 @@ from typing import Final
 from ...changes.letter_case import ASCII_LOWER, ASCII_UPPER
 from ...changes.meanings import TRAILING_ZERO, UNSORTABLE, Meaning
 from ...query_uses import Node, constant_of
-from ..scopes import Usual
+from ..scopes import Traced
 from ..text import quoted_string
 from . import literals
 from .editor import Editor, Value, derived, meaning_of, meanings_in
@@ -86,18 +86,18 @@ def collation_as_text(editor: Editor, meaning: Meaning) -> str:
     return editor.default_collation if has_words else meaning.collation
 
 
-def with_collation_of_choice(editor: Editor, usual: Usual, choices: Sequence[Value]) -> Usual:
+def with_collation_of_choice(editor: Editor, traced: Traced, choices: Sequence[Value]) -> Traced:
     """Add the collation to the result of a CASE, a UNION or the like."""
     collation = max(each.meaning.collation for each in choices)
     strings: set[str] = set()
-    if editor.default_collation and not meaning_of(usual).name:
+    if editor.default_collation and not meaning_of(traced).name:
         strings.update(filter(None, (constant_of(each.node, "STRING") for each in choices)))
         strings.update(string for each in choices for string in each.meaning.strings)
     if not _sort_alike(strings):
         collation = collation or editor.default_collation
-    if not (collation or strings) or (usual and () not in usual):
-        return usual
-    return {(): (replace(meaning_of(usual), collation=collation, strings=frozenset(strings)),)}
+    if not (collation or strings) or (traced and () not in traced):
+        return traced
+    return {(): (replace(meaning_of(traced), collation=collation, strings=frozenset(strings)),)}
 
 
 def _sort_alike(strings: set[str]) -> bool:
@@ -174,9 +174,9 @@ def like(editor: Editor, node: Node, function: str, values: Sequence[Value]) -> 
     editor.convert(node, f"{left} {negation} {operator} {right} escape {character}", *values)
 
 
-def after_replacing(usual: Usual, searched: Value) -> Usual:
+def after_replacing(traced: Traced, searched: Value) -> Traced:
     """Return the meaning of a text that no longer has the searched letters."""
-    meaning = meaning_of(usual)
+    meaning = meaning_of(traced)
     pattern = constant_of(searched.node, "STRING")
     rules = frozenset(each for each in meaning.case_rules if each.pattern != pattern)
     return {(): (replace(meaning, case_rules=rules),)}
@@ -195,11 +195,11 @@ def as_argument(editor: Editor, value: Value) -> Value:
 def check_text(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> None:
     """Refuse the compared values that have no conversion."""
     for value in values:
-        names = {each.name for each in meanings_in([value.usual]) if each.is_text}
-        collation = max((each.collation for each in meanings_in([value.usual])), default="")
+        names = {each.name for each in meanings_in([value.traced]) if each.is_text}
+        collation = max((each.collation for each in meanings_in([value.traced])), default="")
         if not is_ordered:
             names -= {"enum", *UNSORTABLE}
-        if names and () not in value.usual:
+        if names and () not in value.traced:
             editor.refuse([value], "the items are held as text here; unnest them first")
         elif is_ordered and value.meaning.name == "jsonb":
             key = editor.trees.text_of(value.node)
@@ -223,7 +223,7 @@ def lacks_padding(own: Meaning, value: Value) -> bool:
 
 def check_groups(editor: Editor, value: Value) -> None:
     """Refuse a key of GROUP BY or the like. PostgreSQL would show any one of its spellings."""
-    for meaning in meanings_in([value.usual]):
+    for meaning in meanings_in([value.traced]):
         if meaning.is_uneven:
             problem = "a padded value differs from the same literal"
             editor.refuse([value], problem, f"{meaning.columns[0]}::text")
@@ -234,4 +234,4 @@ def check_groups(editor: Editor, value: Value) -> None:
         elif meaning.is_text and meaning.name in GROUP_KEYS:
             problem = f"equal values of {meaning.name} stay apart if their spelling differs"
             spelling = GROUP_KEYS[meaning.name].format(meaning.columns[0])
-            editor.refuse([value], problem, spelling if () in value.usual else "")
+            editor.refuse([value], problem, spelling if () in value.traced else "")

@@ -15,7 +15,7 @@ from raftlog.clients.records.schemas.declared_types import ITEM
 from ...changes import kinds
 from ...changes.meanings import OTHER, Meaning, Meanings
 from ...query_uses import Node, constant_of, function_of, operands_of
-from ..scopes import Column, Scope, Untraceable, Usual, has_unknown, named, stop_tracing
+from ..scopes import Column, Scope, Traced, Untraceable, has_unknown, named, stop_tracing
 from ..tracing import Tracer, keeps_duplicates
 from ..tree import expressions_in
 from ..zone_use import RANGE_ENDS
@@ -93,7 +93,7 @@ def unlisted_uses(
     while True:
         columns = {}
         for name, table in tables.items():
-            own = {at: usual for at, usual in typed.get(name, {}).items() if at not in lost}
+            own = {at: traced for at, traced in typed.get(name, {}).items() if at not in lost}
             columns[name] = [Column(each.name, own.get(each.name, {})) for each in table]
         query = editor.trees.query(text)
         tracer = _Tracer(database, editor)
@@ -115,7 +115,7 @@ def unlisted_uses(
         return found
 
 
-def typed_columns(meanings: Meanings) -> dict[str, Usual]:
+def typed_columns(meanings: Meanings) -> dict[str, Traced]:
     return {
         place[0]: _usual(_type_of(meaning) + "[]" * (ITEM in place), meaning.columns)
         for place, meaning in meanings.items()
@@ -132,7 +132,7 @@ def _type_of(column: Meaning) -> str:
     return SOURCE_TYPES.get(column.source_type, column.name.replace("varchar", "text"))
 
 
-def _usual(name: str, columns: tuple[str, ...] = ()) -> Usual:
+def _usual(name: str, columns: tuple[str, ...] = ()) -> Traced:
     return {(): (Meaning(name, columns=columns),)} if name or columns else {}
 
 
@@ -143,7 +143,7 @@ class Uses:
         self.unlisted: dict[int, Unlisted] = {}  # By the id of the node.
         self._editor = editor
         self._visit_query = visit_query
-        self._seen: dict[int, tuple[Node, Usual]] = {}  # The node is kept, so that its id is.
+        self._seen: dict[int, tuple[Node, Traced]] = {}  # The node is kept, so that its id is.
         self._matcher = Matcher(editor.trees, self._type_of, is_utc=editor.is_utc)
         self._unlisted_constants: dict[int, str] = {}  # By the id of the node that has them.
         self._conditions: set[int] = set()  # The ids of the nodes for which null means false.
@@ -151,41 +151,41 @@ class Uses:
     def compute(self, node: Node, scope: Scope) -> None:
         self._visit_condition(node, scope)
 
-    def _visit_condition(self, node: Node, scope: Scope) -> Usual:
+    def _visit_condition(self, node: Node, scope: Scope) -> Traced:
         self._conditions.update(map(id, _terms_of(node)))
         return self.visit(node, scope)
 
-    def visit(self, node: Node, scope: Scope) -> Usual:
+    def visit(self, node: Node, scope: Scope) -> Traced:
         return self._note(node, self._visit(node, scope))
 
-    def sort_keys(self, order: Node, expression: Node, usual: Usual) -> list[Node]:
-        self._check_sorting(usual)
+    def sort_keys(self, order: Node, expression: Node, traced: Traced) -> list[Node]:
+        self._check_sorting(traced)
         return [order]
 
-    def _check_sorting(self, usual: Usual) -> None:
-        if meaning_of(usual).name != PRODUCT:  # Its last digit only decides between equal values.
-            self.check_clause("sorting", "<", [usual])
+    def _check_sorting(self, traced: Traced) -> None:
+        if meaning_of(traced).name != PRODUCT:  # Its last digit only decides between equal values.
+            self.check_clause("sorting", "<", [traced])
 
-    def check_clause(self, clause: str, operator: str, found: Sequence[Usual]) -> None:
+    def check_clause(self, clause: str, operator: str, found: Sequence[Traced]) -> None:
         """Check a clause that compares these values with each other."""
         self._check_pair(clause, f"a {operator} b", found)
 
-    def check_choice(self, clause: str, found: Sequence[Usual]) -> None:
+    def check_choice(self, clause: str, found: Sequence[Traced]) -> None:
         """Check a clause that gives these values one type."""
         self._check_pair(clause, "coalesce(a, b)", found)
 
-    def _check_pair(self, clause: str, use: str, found: Sequence[Usual]) -> None:
+    def _check_pair(self, clause: str, use: str, found: Sequence[Traced]) -> None:
         node = self._editor.trees.expression(use)
-        for operand, usual in zip(operands_of(node), (found[0], found[-1]), strict=True):
-            self._note(operand, usual)
+        for operand, traced in zip(operands_of(node), (found[0], found[-1]), strict=True):
+            self._note(operand, traced)
         columns = columns_in(found)
         if self._matcher.match(node) is None:
             types = " with ".join(dict.fromkeys(meaning_of(each).name for each in found))
             self._add(node, columns, f"{clause} {types}")
 
-    def _note(self, node: Node, usual: Usual) -> Usual:
-        self._seen[id(node)] = node, usual
-        return usual
+    def _note(self, node: Node, traced: Traced) -> Traced:
+        self._seen[id(node)] = node, traced
+        return traced
 
     def _type_of(self, node: Node) -> str:
         return meaning_of(self._seen[id(node)][1]).name if id(node) in self._seen else UNKNOWN
@@ -204,14 +204,14 @@ class Uses:
         is_numeric = types <= {*FAMILIES["number"], PRODUCT, UNKNOWN}
         return is_numeric and bool(WIDENING.fullmatch(function_of(node)))
 
-    def _visit(self, node: Node, scope: Scope) -> Usual:
+    def _visit(self, node: Node, scope: Scope) -> Traced:
         kind = node["class"]
         if kind == "COLUMN_REF":
             clock = CLOCKS.get(node["column_names"][0].lower(), UNKNOWN)
-            usual = scope.find(node["column_names"])
-            if usual and () not in usual:
-                self._add(node, columns_in([usual]), "a whole row as a value")
-            return usual or _usual(clock)
+            traced = scope.find(node["column_names"])
+            if traced and () not in traced:
+                self._add(node, columns_in([traced]), "a whole row as a value")
+            return traced or _usual(clock)
         if kind == "CONSTANT":
             if "e" in (constant_of(node, "NUMERIC") or "").lower():
                 return _usual(APPROXIMATE)
@@ -224,13 +224,13 @@ class Uses:
             self._conditions.update(map(id, _terms_of(operands_of(node)[-2:][0])))
         found = [self.visit(each, scope) for each in arguments_of(node)]
         receiver = [name for name in (node.get("catalog"), node.get("schema")) if name]
-        if receiver and (usual := scope.find(receiver)):  # This is a call such as `name.upper()`.
-            self._add(node, columns_in([usual]), f"`.{function_of(node)}()`")
-            return _usual(UNKNOWN, columns_in([usual, *found]))
+        if receiver and (traced := scope.find(receiver)):  # This is a call such as `name.upper()`.
+            self._add(node, columns_in([traced]), f"`.{function_of(node)}()`")
+            return _usual(UNKNOWN, columns_in([traced, *found]))
         deciding = self._clauses(node, found, scope)
         # A CASE of constants and `rank()` have no columns as operands, but depend on them.
         columns = columns_in(found) or columns_in(deciding)
-        if _counts_rows(node) and any(each.usual for each in scope.columns):
+        if _counts_rows(node) and any(each.traced for each in scope.columns):
             columns = columns or ("count(*)",)
         if function_of(node) in LISTING and node.get("distinct") and not _orders_of(node):
             # PostgreSQL sorts the values to find the distinct ones, and queries rely on that.
@@ -287,17 +287,17 @@ class Uses:
             return cast_type(node)
         return CLOCKS.get(function_of(node), UNKNOWN)
 
-    def _compare(self, comparison: str, found: Sequence[Usual]) -> None:
+    def _compare(self, comparison: str, found: Sequence[Traced]) -> None:
         self.check_clause("comparing", "<" if "THAN" in comparison else "=", found)
 
-    def _clauses(self, node: Node, found: Sequence[Usual], scope: Scope) -> list[Usual]:
+    def _clauses(self, node: Node, found: Sequence[Traced], scope: Scope) -> list[Traced]:
         """Check the conditions and the keys of an expression, and return them."""
         checks = [each["when_expr"] for each in node.get("case_checks") or ()]
         filters = expressions_in([checks, node.get("filter"), node.get("filter_expr")])
         conditions = [self._visit_condition(each, scope) for each in filters]
         keys = [self.visit(each, scope) for each in node.get("partitions") or ()]
-        for usual in [*keys, *(found if node.get("distinct") else ())]:
-            self.check_clause("grouping", "=", [usual])
+        for traced in [*keys, *(found if node.get("distinct") else ())]:
+            self.check_clause("grouping", "=", [traced])
         for order in _orders_of(node):
             if id(order["expression"]) not in self._seen:
                 keys.append(self.visit(order["expression"], scope))
@@ -309,21 +309,21 @@ class Uses:
                 self.check_clause("a RANGE frame of", "-", [key, offset])
         return [*conditions, *keys]
 
-    def _subquery(self, node: Node, scope: Scope) -> Usual:
+    def _subquery(self, node: Node, scope: Scope) -> Traced:
         columns = self._visit_query(node["subquery"]["node"], scope)
         if node["subquery_type"].endswith("EXISTS") or not columns:
             return _usual("boolean" if columns else UNKNOWN)
         if not (child := node.get("child")):
-            return columns[0].usual
+            return columns[0].traced
         outer = self.visit(child, scope)
         if _is_over_array(node) and id(node) not in self._conditions:
             # For an array that is null, DuckDB gives false and not null.
             use = "`all` of an array, or `any` outside a condition or after `not`,"
-            self._add(node, columns_in([columns[0].usual]), use)
+            self._add(node, columns_in([columns[0].traced]), use)
         values = operands_of(child) if _is_row(child) else [child]
         for value, column in zip(values, columns, strict=False):
-            self._compare(node["comparison_type"], [self._seen[id(value)][1], column.usual])
-        return _usual("boolean", columns_in([outer, *(each.usual for each in columns)]))
+            self._compare(node["comparison_type"], [self._seen[id(value)][1], column.traced])
+        return _usual("boolean", columns_in([outer, *(each.traced for each in columns)]))
 
     def _written(self, node: Node) -> str:
         """Return a use with its literals, and with the types of its other operands."""
@@ -401,16 +401,16 @@ def _is_row(node: Node) -> bool:
     return function_of(node) == "row"
 
 
-def _typed_parts(parts: Sequence[Column]) -> list[Usual]:
+def _typed_parts(parts: Sequence[Column]) -> list[Traced]:
     """Return the types that meet in one column of a UNION.
 
     In PostgreSQL a string takes the type of the other parts. In DuckDB it makes them text.
     """
-    typed = [each.usual for each in parts if meaning_of(each.usual).name != UNTYPED]
+    typed = [each.traced for each in parts if meaning_of(each.traced).name != UNTYPED]
     has_string = any(each.node and constant_of(each.node, "STRING") is not None for each in parts)
     if has_string and any(meaning_of(each).name not in TAKING_STRINGS for each in typed):
         typed.append(_usual("text"))
-    return typed or [each.usual for each in parts]
+    return typed or [each.traced for each in parts]
 
 
 class _Tracer(Tracer):
@@ -419,8 +419,8 @@ class _Tracer(Tracer):
         self._conversions = self.uses = Uses(editor, self.query)
 
     def _groups(self, node: Node, selected: list[Column], scope: Scope) -> None:
-        for usual in self._grouped(node, selected, scope):
-            self.uses.check_clause("grouping", "=", [usual])
+        for traced in self._grouped(node, selected, scope):
+            self.uses.check_clause("grouping", "=", [traced])
 
     def _table(self, node: Node, scope: Scope) -> list[Column]:
         if node["type"] != "EXPRESSION_LIST":
@@ -445,10 +445,10 @@ class _Tracer(Tracer):
                     self.uses.check_choice("combining", [typed[0], other])
                 elif not keeps_duplicates(node):
                     self.uses.check_clause("combining", "=", [typed[0], other])
-            usual = _usual(chosen_among(types), columns_in(each.usual for each in same))
-            united.append(same[0]._replace(usual=usual))
+            traced = _usual(chosen_among(types), columns_in(each.traced for each in same))
+            united.append(same[0]._replace(traced=traced))
         return united
 
     def _needs_conversion(self, keys: Sequence[Column]) -> bool:
-        self.uses.check_clause("joining", "=", [each.usual for each in keys])
+        self.uses.check_clause("joining", "=", [each.traced for each in keys])
         return False

@@ -63,11 +63,12 @@ def test_a_table_follows_the_types_of_its_records(
             f'SELECT "{name}"{"::text" * (name == "any")} FROM recent ORDER BY _offset'
         )
         assert [cell for (cell,) in found] == cells, name
+    database.run("UPDATE orders SET code = NULL WHERE code = '7'")  # Its bytes must not undo that.
     target.sink(options=f"{options} --types code=json,sale=json")
     assert database.run("SELECT code, sale, _raw_value IS NULL FROM orders ORDER BY _offset") == [
         (49, "", True),
         ("NA", "n/a", False),
-        (7, 5, True),
+        (None, 5, True),
         ("DE", 2.5, False),
     ]
 

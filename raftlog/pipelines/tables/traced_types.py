@@ -8,7 +8,7 @@ from typing import Literal
 
 
 @dataclass(eq=False)
-class UsualType:
+class TracedType:
     """How SQL computes with a field of text or JSON, and whether a query has done so."""
 
     name: str  # DuckDB's name for the type.
@@ -21,6 +21,7 @@ class UsualType:
     is_compared: bool = False  # The query seems to sort a column of this name, or compute with it.
     is_filled: bool = False  # This stands for the default of a `coalesce`, and not for a field.
     refusal: str | None = None  # Why a query must not compute with the field.
+    may_narrow: bool = False  # True if the reader can make it a number in the whole query.
     is_computed: bool = False
     is_sorted: bool = False
     is_in_result: bool = False
@@ -48,10 +49,10 @@ class UsualType:
     @property
     def as_computed(self) -> str:
         """SQL for the value `_0` where a query computes with it."""
-        return self.as_usual
+        return self.as_number
 
     @property
-    def as_usual(self) -> str:
+    def as_number(self) -> str:
         """SQL for the value `_0` in this type. It is null for a value of another type."""
         if self.pattern is None:
             return f"try_cast(_0 as {self.name})"
@@ -59,14 +60,14 @@ class UsualType:
         return f"case when {is_number} then try_cast({self.as_text} as {self.name}) end"
 
 
-def fall_back(fields: Sequence[UsualType]) -> bool:
+def fall_back(fields: Sequence[TracedType]) -> bool:
     """Choose other forms after DuckDB has refused a query. Return False if none are left."""
     traced = [each for each in fields if each.form == "traced"]
-    for usual in [each for each in traced if each.is_json] or traced:
-        usual.stop_tracing()
+    for field in [each for each in traced if each.is_json] or traced:
+        field.stop_tracing()
     if traced:
         return True
     texts = [each for each in fields if each.form == "number" and not each.is_json]
-    for usual in texts:
-        usual.form = "text"
+    for field in texts:
+        field.form = "text"
     return bool(texts)
