@@ -119,10 +119,11 @@ def test_a_new_target_does_not_lack_the_bad_records_of_the_old_one(
     source = topic_with(event(price=10))
     query = f"select price from {source}"
     target = f"{source}_out"
-    catch_up(query, target)
+    as_long = ("--types", "price=long")
+    catch_up(query, target, *as_long)
     admin.produce(source, [event(price="9.5")])
-    catch_up(query, target, status=1)
-    assert "it lacks 1 record" in catch_up(query, target, status=1)
+    catch_up(query, target, *as_long, status=1)
+    assert "it lacks 1 record" in catch_up(query, target, *as_long, status=1)
 
     admin.delete_topics(target)
     catch_up(query, target, "--types", "price=double")
