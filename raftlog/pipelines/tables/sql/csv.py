@@ -1,8 +1,9 @@
 """The local CSV files of a query.
 
 Each file is parsed as by `raftlog produce --csv`, and written to a temporary copy in plain CSV.
-DuckDB reads that copy, and only chooses the types of the columns. The same holds for a call of
-`read_csv` whose options only say how text, dates and numbers are written.
+DuckDB reads that copy, and only chooses the types of the columns. Where it would round a number,
+the rule in formats/rule.py chooses. The same holds for a call of `read_csv` whose options only say
+how text, dates and numbers are written.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import duckdb
+import pyarrow as pa
 
 from raftlog.base.text.decoding import FIX, NotText
 from raftlog.base.text.display import counted
@@ -32,8 +34,9 @@ from raftlog.clients.records.text.input import lines_from, opened
 from raftlog.clients.records.text.input_formats import CSV_NAME
 
 from ..columns import distinct
-from ..formats.simple_values import PLAIN_NUMBER
-from ..formats.summary import NOTHING
+from ..formats.rule import number_type
+from ..formats.simple_values import PLAIN_NUMBER, SAFE_DIGITS
+from ..formats.summary import NOTHING, Summary
 from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..text_numbers import TextNumber, as_text_warning, news_in
 from ..usual_types import UsualType
@@ -411,6 +414,7 @@ class Cells:
         self._names = list(names)
         self.with_numbers: set[str] = set()
         self.with_words: set[str] = set()
+        self.with_long_numbers: set[str] = set()  # A double may not hold those.
 
     def add(self, row: Mapping[str, str]) -> None:
         for name in self._names:
@@ -419,6 +423,8 @@ class Cells:
                 continue
             if NUMBER.fullmatch(cell) or cell.isdecimal():
                 self.with_numbers.add(name)
+                if len(cell) > SAFE_DIGITS:
+                    self.with_long_numbers.add(name)
             elif name not in self.with_words and not _is_missing(cell):
                 self.with_words.add(name)
 
@@ -493,10 +499,35 @@ def copy_of_rows(
     selected = ", ".join([unnamed, *columns] if has_unnamed else columns)
     start = f"select {selected} from read_csv({quoted_string(str(copy))}, {', '.join(options)}"
     codes = _codes_among_booleans(database, partial(_with_types, start, {}))
-    with_types = partial(_with_types, start, codes)
+    decimals = _decimals(database, partial(_with_types, start, codes), cells.with_long_numbers)
+    with_types = partial(_with_types, start, codes | decimals)
     numbers = cells.with_numbers.intersection(names)
     query = with_types(dict.fromkeys(unfit, "varchar"))
     return Copy(query, numbers, cells.with_words, with_types, separator)
+
+
+def _decimals(
+    database: Any, with_types: Callable[[Mapping[str, str]], str], columns: Set[str]
+) -> dict[str, str]:
+    """Return a decimal type for each of these columns that DuckDB would round to doubles."""
+    if not columns:
+        return {}
+    doubles = columns & set(columns_of_type(database.sql(with_types({})), "DOUBLE"))
+    found = {}
+    for column in sorted(doubles):
+        kind = number_type(_summary_of(database, with_types({column: "varchar"}), column))
+        if kind is not None and pa.types.is_decimal(kind):
+            found[column] = f"decimal({kind.precision},{kind.scale})"
+    return found
+
+
+def _summary_of(database: Any, rows: str, column: str) -> Summary:
+    """Summarise the cells of a column of text."""
+    seen = NOTHING
+    cells = database.sql(f"select {quoted_name(column)} from ({rows})")
+    for batch in cells.to_arrow_reader(CELLS_AT_ONCE):
+        seen |= Summary.of(batch[0].unique().to_pylist())
+    return seen
 
 
 def _make_numbers_plain(copy: Path, options: Mapping[str, str | None]) -> set[int]:

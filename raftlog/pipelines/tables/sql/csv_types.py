@@ -123,7 +123,7 @@ def _type_of(database: Any, copy: Copy, column: str, kind: str) -> str:
     if kind == "VARCHAR" and column in copy.number_columns - copy.word_columns:
         text = text_column(database, copy.query, FILE, column, set())
         kind = text.usual.name.upper() if text.has_only_gaps else kind
-    return DECLARED.get(kind, TEXT)
+    return kind.lower() if kind.startswith("DECIMAL") else DECLARED.get(kind, TEXT)
 
 
 def _cells_of(database: Any, texts: str, column: str) -> Iterator[tuple[int, str]]:
