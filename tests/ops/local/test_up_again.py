@@ -22,7 +22,8 @@ from raftlog.node.quorum.repair.recovery import write_recovered_log
 from raftlog.node.quorum.repair.stored_log import StoredLog
 from raftlog.node.quorum.voter_set import Address, Member, VoterSet
 from raftlog.node.storage.disk.files import OsFiles
-from raftlog.ops.local.files.node_files import config_of, read_properties
+from raftlog.ops.doctor.diagnosis import diagnose_directory
+from raftlog.ops.local.files.node_files import config_of, edit_properties, read_properties
 from raftlog.ops.local.nodes import lost_quorum
 from raftlog.ops.local.up.first_start import FirstStart
 from raftlog.ops.local.up.running import locked
@@ -52,6 +53,36 @@ def contents(directory: Path) -> dict[Path, bytes]:
 def edit(path: Path, old: str, new: str) -> None:
     assert old in path.read_text()
     path.write_text(path.read_text().replace(old, new, 1))
+
+
+@pytest.mark.parametrize(
+    ("lines", "cause"),
+    [
+        ("process.roles=controller\nlisteners=CONTROLLER://127.0.0.1:7005", "node 3 is no broker"),
+        (
+            (
+                "listeners=INTERNAL://127.0.0.1:7002,CONTROLLER://127.0.0.1:7005\n"
+                "listener.security.protocol.map=INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT\n"
+                "inter.broker.listener.name=INTERNAL"
+            ),
+            "broker 3 has the listeners INTERNAL, but broker 1 has PLAINTEXT",
+        ),
+    ],
+    ids=["role", "listener"],
+)
+def test_a_broker_that_would_never_be_ready_is_named_at_once(
+    tmp_path: Path, up: Up, capsys: pytest.CaptureFixture[str], lines: str, cause: str
+) -> None:
+    assert up("--base-port", "7000") == 0
+    config = config_of(tmp_path, 3)
+    text = config.read_text()
+    edit_properties(config, dict(line.split("=") for line in lines.splitlines()))
+    assert up() != 0
+    assert cause in capsys.readouterr().err
+    (finding,) = (each for each in diagnose_directory(tmp_path) if each.check == "files")
+    assert cause in finding.text
+    config.write_text(text)
+    assert up() == 0
 
 
 def test_secure_wins_over_insecure(tmp_path: Path, up: Up) -> None:

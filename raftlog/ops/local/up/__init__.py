@@ -4,6 +4,7 @@ Start with up.py, which opens and runs the cluster. up_options.py has its option
 
 Before the nodes start:
   cluster_files.py  writes and checks the files of all nodes, with the help of the modules below
+  unready_nodes.py  finds settings with which a broker would never become ready
   setting_losses.py previews the records that `--set` makes deletable
   first_start.py    cleans up after a failed first start
   last_start.py     stores the nodes and ports of the last start

@@ -25,7 +25,7 @@ from raftlog.base.system import service_manager
 from raftlog.base.system.file_identity import FileIdentity
 from raftlog.base.system.permissions import is_root, owner_name
 from raftlog.base.text.shell import shell_command
-from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.node.server.supervised import node_command
 from raftlog.ops.local.files.archive_options import of_store
 from raftlog.ops.local.files.durability import SHARED_DISK, shared_disk
@@ -45,6 +45,7 @@ from .last_uploads import LastUploads
 from .running import RESTORE_FOLDER, lack_of_room, locked, mark_ready, process_of
 from .side_services import SideServices, without_keys
 from .supervisor import NodeProcess, NodeState, Supervisor, lost_directory
+from .unready_nodes import why_never_ready
 from .up_options import UpOptions
 from .up_watch import ClusterView, News, Watch
 
@@ -145,6 +146,8 @@ def open_cluster(
                 f"the restore into {options.directory} was interrupted: repeat `raftlog restore`, "
                 "or delete that directory"
             )
+        for _, why in why_never_ready(options.directory, options.settings):
+            raise InvalidArgument(why)
         if is_root() and (owner := owner_name(options.directory)):
             chown = shell_command("chown", "-R", f"{owner}:", options.directory)
             warn(
