@@ -131,6 +131,8 @@ class HealthReport(JsonReport, frozen=True):
     full_directories: tuple[str, ...] = ()  # Producers are refused there.
     # The free inodes of each log directory that has fewer than FEW_INODES.
     few_inodes: dict[str, int] = msgspec.field(default_factory=dict)
+    # The size of the deleted segments whose files are still in each log directory.
+    deleted_bytes: dict[str, int] = msgspec.field(default_factory=dict)
     compaction_backlog: GrowingBacklog | None = None  # Only while it keeps growing.
     # For how long each broken link to another broker has been silent. Empty up to 0.6.0.
     link_silences_ms: dict[int, int] = msgspec.field(default_factory=dict)

@@ -17,6 +17,7 @@ Facts from a running cluster
     queues.py           the dead letters of share groups, and jobs without a worker
     leftovers.py        what is left of queues whose groups were deleted
     growth.py           how fast the partitions grow
+    future_times.py     records whose timestamps block retention
     segments.py         where the segments end on disks that lack room
     health.py           faults of disks, and leaders that followers can't reach
     clocks.py           machines with a wrong clock

@@ -50,11 +50,12 @@ from raftlog.ops.local.files.node_files import (
 from raftlog.ops.local.up.last_start import read_last_start
 from raftlog.ops.local.up.lost_nodes import GoneNodes, gone_nodes, replace_command
 from raftlog.ops.local.up.running import RESTORE_FOLDER
+from raftlog.ops.local.up.unready_nodes import DECIDING_SETTINGS, why_never_ready
 
 from .archive import damages_of_archive
 from .aside import set_aside_in_directory
 from .certificates import damages_of_addresses
-from .checks.disks import HORIZONS_S
+from .checks.disk_limits import HORIZONS_S
 from .checks.settings import TOPIC_SETTINGS
 from .facts import (
     Broker,
@@ -232,7 +233,17 @@ def _damages_of_brokers(path: Path, found: _Collected, newest: StoredMetadata) -
     if (path / CONFIG_FILE).exists():
         for text in why_not_all_start(path):
             yield Damage(text, "Not all brokers of this machine can start.", path=str(path))
+    yield from _never_ready(path)
     yield from damages_of_archive(found.brokers, newest.image)
+
+
+def _never_ready(path: Path) -> Iterator[Damage]:
+    """Report the settings that `raftlog up` refuses, if this is its directory."""
+    with contextlib.suppress(ClientError):  # `_find_gone_nodes` reports it.
+        last = read_last_start(path)
+        if last is not None and set(last.overridden).isdisjoint(DECIDING_SETTINGS):
+            for config, why in why_never_ready(path, {}):
+                yield Damage(why, "`raftlog up` does not start the cluster.", path=str(config))
 
 
 def nodes_in(path: Path) -> list[NodeFiles]:

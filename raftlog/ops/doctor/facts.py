@@ -146,7 +146,7 @@ class Unlimited(NamedTuple):
 
 
 class Replica(NamedTuple):
-    """A replica in a log directory. The offset and the chunks are known only if that lacks room."""
+    """A replica in a log directory. The offset and the chunks are known only if room is short."""
 
     name: TopicPartition
     size_bytes: int
@@ -171,6 +171,16 @@ class Directory(NamedTuple):
     replicas: tuple[Replica, ...] = ()
     free_inodes: int | None = None  # Only `doctor DIR` sets it. Brokers report it as their health.
     unlimited: tuple[Unlimited, ...] = ()
+    deleted_bytes: int = 0  # Files of deleted segments that wait for `file.delete.delay.ms`.
+
+
+class FutureRecords(NamedTuple):
+    """The first record of a partition with a time in the future, and what must go with it."""
+
+    offset: int
+    timestamp_ms: int
+    blocking: range  # From the start of the log to the end of the last segment with such a record.
+    is_all: bool = False  # True if that is the end of the log.
 
 
 class Reading(NamedTuple):
@@ -335,9 +345,11 @@ class Facts:
     topic_settings: Mapping[str, Mapping[str, Setting]] | None = None
     directories: Sequence[Directory] | None = None
     health: Mapping[int, HealthReport] | None = None  # By the brokers that report it.
-    # The offset and timestamp of the first record from the future, where retention is by time.
-    future_records: Mapping[TopicPartition, tuple[int, int]] | None = None
+    # Only where retention is by time.
+    future_records: Mapping[TopicPartition, FutureRecords] | None = None
     readings: Sequence[Reading] | None = None
+    # Those of the jobs that `readings` leaves out. Empty unless advice may delete records.
+    job_readings: Sequence[Reading] | None = None
     # The offsets of groups, with or without members, that are beyond the end of their partition.
     beyond_end: Sequence[Reading] | None = None
     # By the partition and the committed offset that stands at it.

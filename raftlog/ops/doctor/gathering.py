@@ -59,6 +59,7 @@ from .aside import set_aside_in_cluster
 from .bad_batches import bad_batches_of
 from .checks.clients import OPEN_MS_MAX
 from .checks.disk_fixes import MARGIN
+from .checks.disks import check_space
 from .checks.leaderless import SHARED_DISK
 from .checks.leftovers import MOVE_NOTES
 from .checks.queues import WINDOW_CAP
@@ -78,7 +79,8 @@ from .facts import (
     Scrubs,
     Setting,
 )
-from .growth import future_records, growth_of_replicas, unlimited_topics
+from .future_times import future_records
+from .growth import growth_of_replicas, unlimited_topics
 from .health import health_report, health_reports
 from .job_description import permitted_gaps, permitted_jobs
 from .leftovers import deleted_queues_of
@@ -88,6 +90,7 @@ from .reading import (
     all_readings,
     group_readings,
     growing_backlogs,
+    job_readings,
     offsets_beyond_end,
     rebalances_of,
 )
@@ -290,6 +293,7 @@ def log_directories_of(look: Look) -> list[Directory]:
     )
     rows = [row for directories in found.values() for row in directories]
     growth = growth_of_replicas(look.brokers, rows, look.facts, now_ms=wall_ms())
+    health = look.facts.health or {}
     directories = [
         Directory(
             row.broker,
@@ -310,10 +314,20 @@ def log_directories_of(look: Look) -> list[Directory]:
                 ((item.topic, item.size_bytes) for item in row.replicas),
                 lambda topic: (look.facts.topic_settings or {}).get(topic, {}),
             ),
+            deleted_bytes=health.get(row.broker, HealthReport()).deleted_bytes.get(
+                row.directory, 0
+            ),
         )
         for row in rows
     ]
-    return [with_segments(look.brokers, each, look.facts) for each in directories]
+    return with_segments(look.brokers, directories, look.facts)
+
+
+def job_readings_of(look: Look) -> list[Reading]:
+    """Return how far the jobs have read, if there may be advice that deletes records."""
+    if look.facts.future_records or any(check_space(look.facts)):
+        return job_readings(look.pipeline, look.facts, now_ms=wall_ms())
+    return []
 
 
 def transactions_of(look: Look) -> list[OpenTransaction]:
@@ -438,6 +452,7 @@ PARTS: Final[Mapping[str, Callable[[Look], Any]]] = {
     "readings": lambda look: all_readings(
         look.pipeline, look.readings, look.facts, now_ms=wall_ms()
     ),
+    "job_readings": job_readings_of,
     "bad_batches": lambda look: bad_batches_of(look.brokers, look.facts.readings or ()),
     "beyond_end": lambda look: offsets_beyond_end(look.pipeline, look.readings),
     "rebalances": lambda look: rebalances_of(
@@ -460,6 +475,6 @@ STAGES: Final = (
     (
         ("transactions",),
         ("rebalances",),
-        ("backlogs", "bad_batches"),
+        ("backlogs", "bad_batches", "job_readings"),
     ),
 )

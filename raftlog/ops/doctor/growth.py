@@ -17,21 +17,19 @@ from raftlog.clients.admin.queries.offsets import (
     LATEST,
     OffsetAt,
     known_offsets,
-    list_offsets,
     local_starts,
     offsets_at,
 )
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
 
-from .checks.disks import HORIZONS_S
+from .checks.disk_limits import HORIZONS_S
 from .facts import Facts, Growth, Setting, Unlimited, kept_on_disk
 
 SIZE_BYTES_MIN: Final = 1 << 20  # Smaller partitions do not fill a disk.
 NAMED_SHARE_MIN: Final = 0.001  # Topics with less of a directory's data are not worth naming.
 PARTITIONS_MAX: Final = 200  # Only this many of the largest partitions of a directory are measured.
 OLDEST: Final = 0  # Finds the first record with its timestamp. EARLIEST returns no timestamp.
-FUTURE_MS_MIN: Final = 2 * 3600_000  # By default, a broker accepts an hour.
 
 
 def growth_of_replicas(
@@ -139,23 +137,3 @@ def unlimited_topics(
         if policy and "compact" not in policy.value and max(kept_on_disk(configs)) < 0:
             found.append(Unlimited(topic, size_bytes))
     return tuple(found)
-
-
-def future_records(
-    brokers: Brokers, facts: Facts, *, now_ms: int
-) -> dict[TopicPartition, OffsetAt]:
-    """Return the first record from the future in each partition with retention by time."""
-    # Retention follows the cluster's clock, which may be ahead of this machine's.
-    ahead_ms = max((clock.ahead_ms for clock in facts.clocks or ()), default=0)
-    times = {
-        partition.name: now_ms + max(int(ahead_ms), 0) + FUTURE_MS_MIN
-        for partition in facts.partitions or ()
-        if partition.leader >= 0 and _expires(facts, partition.name.topic)
-    }
-    found = list_offsets(brokers, times, retry_s=0) if times else {}
-    return {name: at for name, at in found.items() if isinstance(at, OffsetAt) and at.offset >= 0}
-
-
-def _expires(facts: Facts, topic: str) -> bool:
-    deletes = "delete" in (facts.topic_setting(topic, "cleanup.policy") or "")
-    return deletes and int(facts.topic_setting(topic, "retention.ms") or -1) >= 0

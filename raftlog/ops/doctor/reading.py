@@ -93,6 +93,17 @@ def group_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Rea
     return readings_of(pipeline.brokers, groups, facts, now_ms=now_ms, types=types)
 
 
+def job_readings(pipeline: Pipeline, facts: Facts, *, now_ms: int) -> list[Reading]:
+    """Return how far the jobs whose groups have no members have read. Raises ClientError."""
+    groups = [
+        name
+        for name, role in pipeline.groups.items()
+        if role.job is not None and role.reads and pipeline.listed[name].state in WITHOUT_MEMBERS
+    ]
+    types = {name: pipeline.listed[name].type for name in groups}
+    return readings_of(pipeline.brokers, groups, facts, now_ms=now_ms, types=types)
+
+
 def all_readings(
     pipeline: Pipeline, found: Sequence[Reading], facts: Facts, *, now_ms: int
 ) -> list[Reading]:

@@ -11,17 +11,31 @@ from raftlog.clients.admin.queries.log_reports import log_reports
 from raftlog.clients.admin.queries.offsets import known_bounds
 from raftlog.clients.connection.brokers import Brokers
 
-from .checks.disk_fixes import can_shrink, wanted_bytes
+from .checks.disk_fixes import can_shrink, free_bytes_of, wanted_bytes
+from .checks.disks import disks_of, seconds_left
 from .facts import Directory, Facts, Replica
 
 REPLICAS_MAX: Final = 2000  # Only this many of the largest replicas of a directory are asked for.
 ESTIMATED_CHUNKS: Final = 50
 
 
-def with_segments(brokers: Brokers, directory: Directory, facts: Facts) -> Directory:
-    """Add the segments to the replicas of a directory, if it lacks room. Raises ClientError."""
-    if directory.free_bytes is None or directory.free_bytes >= wanted_bytes(facts, [directory]):
-        return directory
+def with_segments(
+    brokers: Brokers, directories: Sequence[Directory], facts: Facts
+) -> list[Directory]:
+    """Add the segments to the replicas on disks that lack room, or will. Raises ClientError."""
+    short = {
+        (each.broker, each.path)
+        for disk in disks_of(directories)
+        if free_bytes_of(disk) < wanted_bytes(facts, disk) or seconds_left(facts, disk) is not None
+        for each in disk
+    }
+    return [
+        _with_chunks(brokers, each, facts) if (each.broker, each.path) in short else each
+        for each in directories
+    ]
+
+
+def _with_chunks(brokers: Brokers, directory: Directory, facts: Facts) -> Directory:
     # Without a leader, nobody can delete the records.
     leaderless = {each.name for each in facts.partitions or () if each.leader < 0}
     largest = [

@@ -6,6 +6,7 @@ import pytest
 
 from raftlog.base.protocol.health_report import HealthReport, ListenerReport
 from raftlog.ops.doctor.checks import examine
+from raftlog.ops.doctor.checks.nodes import check_brokers
 from raftlog.ops.doctor.facts import Broker
 from tests.ops.doctor.test_doctor import brokers, changed, partition
 
@@ -41,6 +42,15 @@ def test_the_cause_is_named_and_nothing_harmful_is_proposed(text):
     said = " ".join(f"{each.text} {each.meaning} {each.fixes}" for each in findings)
     for harmful in ("is down", "not registered", "cluster replace", "--unclean"):
         assert harmful not in said
+
+
+@pytest.mark.parametrize(("leader", "may_leave"), [(1, True), (-1, False)])
+def test_a_controller_gives_up_its_replicas_only_if_others_have_the_records(leader, may_leave):
+    partitions = [partition("orders-0", (3, 1), leader=leader, isr=(1 if may_leave else 3,))]
+    case = CASES["node 3 runs as a controller, but not as a broker"]
+    (finding,) = check_brokers(changed(partitions=partitions, **case))
+    assert finding.fixes[0].command.startswith("raftlog start")
+    assert len(finding.fixes) == (3 if may_leave else 1)
 
 
 def test_a_stopped_broker_without_this_listener_is_down_but_registered():

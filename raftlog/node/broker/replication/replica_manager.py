@@ -790,6 +790,7 @@ class ReplicaManager:
             compaction_backlog=self.cleaner.growing_backlog(),
             full_directories=self.space.full_paths,
             disks=self.disks.reports(),
+            deleted_bytes=self.space.deleted_bytes(),
             few_inodes={
                 path: count for path, count in self.space.free_inodes.items() if count < FEW_INODES
             },

@@ -551,6 +551,10 @@ class LogDirectory(DirectoryCheckpoints):
         )
         self._work.set()
 
+    def deleted_bytes(self) -> int:
+        """Return the size of the deleted segments that wait for the removal of their files."""
+        return sum(entry.segment.size_bytes for entry in (*self._due, *self._to_remove))
+
     async def _maintain(self) -> None:
         """Flush rolled segments and write the checkpoints, on demand and at regular intervals."""
         interval_s = max(1, self._settings.log_flush_offset_checkpoint_interval_ms) / 1000

@@ -12,7 +12,9 @@ Start with CHECKS below, which names every check and the facts that it needs.
     links.py          broken links to the active controller, and between brokers
     refusals.py       brokers that refuse new clients
     disks.py          failed log directories, and disks that are or will be full
-    disk_fixes.py     the commands that make room on a disk, and keep it from filling
+    disk_fixes.py     the commands that make room on a disk
+    disk_limits.py    the size limits that keep it from filling
+    deletions.py      says what advice would delete, and who has not read it
     damage.py         damaged records, repairs, and overdue scrubs
     aside.py          records that replicas have set aside
     archive.py        an archive that fails or falls behind

@@ -59,9 +59,15 @@ def _only_votes(facts: Facts, node: int, start: str, partition_count: int) -> Fi
             f" {counted(partition_count, 'partition')} {verb(partition_count, 'has', 'have')} "
             "one replica less."
         )
-    fixes = [_restart(node, start, "if it should be a broker, set process.roles=broker,controller")]
-    replicas_max = max((len(each.replicas) for each in facts.partitions or ()), default=0)
-    if facts.machine_count(facts.live) >= replicas_max:
+    partitions = facts.partitions or ()
+    change = "set process.roles=broker,controller"
+    # Only its broker can hand over the records that no other replica has.
+    is_needed = any(each.leader < 0 and node in each.replicas for each in partitions)
+    if is_needed:
+        meaning += " It may have records that no other broker has, so it must be a broker again."
+    fixes = [_restart(node, start, change if is_needed else f"if it should be a broker, {change}")]
+    replicas_max = max((len(each.replicas) for each in partitions), default=0)
+    if not is_needed and facts.machine_count(facts.live) >= replicas_max:
         if partition_count:
             command = shell_command("raftlog", "cluster", "decommission", node, "--only-empty")
             fixes.append(Fix(command, "if it should stay a controller: moves its replicas away"))

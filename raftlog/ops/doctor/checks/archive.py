@@ -24,7 +24,8 @@ from raftlog.base.text.display import counted, duration_text, size_text
 
 from ..facts import Facts
 from ..findings import Finding, Fix, Level, listed, some, verb
-from .disks import URGENT_S, disks_of
+from .disk_limits import URGENT_S
+from .disks import disks_of
 
 type Reports = Mapping[int, ArchiveReport]
 

@@ -1,6 +1,6 @@
-"""PURE: the commands that make room on a disk, and those that keep it from filling.
+"""PURE: the commands that make room on a disk. Those that keep it from filling: disk_limits.py.
 
-Both are computed: from the bytes that are lacking, from where the segments end, and from the limits
+They are computed: from the bytes that are lacking, from where the segments end, and from the limits
 that are in force. Timestamps play no part, because producers choose them.
 """
 
@@ -17,11 +17,12 @@ from raftlog.base.ids import RETRY_TOPIC_PREFIX, TopicPartition
 from raftlog.base.protocol.health_limits import LOW_BYTES, LOW_SHARE
 from raftlog.base.protocol.log_report import Chunk
 from raftlog.base.state_topics import state_of
-from raftlog.base.text.display import counted, duration_text, printable, size_text
+from raftlog.base.text.display import size_text
 from raftlog.base.text.shell import shell_command, with_options
 
 from ..facts import Directory, Facts, Replica, kept_on_disk
 from ..findings import Fix, listed, verb
+from .deletions import deletion_command, deletion_text
 
 type Disk = Sequence[Directory]
 
@@ -32,7 +33,6 @@ MARGIN_BYTES_DEFAULT: Final = 64 * MIB
 HEADROOM: Final = 2
 LARGE_SHARE: Final = 1 / 4  # Of the largest topic. Smaller ones lose records only if they must.
 NAMED_SHARE_MIN: Final = 0.1  # Of the used space.
-SEGMENTS_PER_LIMIT: Final = 8  # A partition exceeds its limit by up to one segment.
 
 
 class _Cut(NamedTuple):
@@ -51,15 +51,24 @@ def free_bytes_of(disk: Disk) -> int:
     return min(directory.free_bytes or 0 for directory in disk)
 
 
+def room_bytes_of(disk: Disk) -> int:
+    """Return the free space once the brokers have removed the files of deleted segments."""
+    return free_bytes_of(disk) + _deleted_bytes(disk)
+
+
+def _deleted_bytes(disk: Disk) -> int:
+    return sum(directory.deleted_bytes for directory in disk)
+
+
 def topic_sizes(disk: Disk) -> dict[str, int]:
     """Return the bytes of each topic on a disk, the largest first."""
     sizes: Counter[str] = Counter()
-    for replica in _replicas(disk):
+    for replica in replicas_on(disk):
         sizes[replica.name.topic] += replica.size_bytes
     return dict(sizes.most_common())
 
 
-def _replicas(disk: Disk) -> list[Replica]:
+def replicas_on(disk: Disk) -> list[Replica]:
     return [replica for directory in disk for replica in directory.replicas]
 
 
@@ -74,10 +83,13 @@ def _share_bytes(disk: Disk) -> int:
     return int(LOW_SHARE * (disk[0].total_bytes or 0))
 
 
+def _low_bytes(disk: Disk) -> int:
+    return min(_share_bytes(disk), LOW_BYTES)
+
+
 def wanted_bytes(facts: Facts, disk: Disk) -> int:
     """Return the free space with which a disk is neither full nor low, and stays so for a while."""
-    low_bytes = min(_share_bytes(disk), LOW_BYTES)
-    return max(HEADROOM * _margin_bytes(facts, disk), low_bytes + low_bytes // 4)
+    return max(HEADROOM * _margin_bytes(facts, disk), _low_bytes(disk) * 5 // 4)
 
 
 def _is_internal(topic: str) -> bool:
@@ -91,7 +103,7 @@ def can_shrink(facts: Facts, topic: str) -> bool:
     return is_known and not (is_table or _is_internal(topic) or topic in facts.captured)
 
 
-def _wants_all_records(facts: Facts, topic: str) -> bool:
+def wants_all_records(facts: Facts, topic: str) -> bool:
     """True if a topic itself asks for no limit. It may have open jobs or dead letters."""
     retention = (facts.topic_settings or {}).get(topic, {}).get("retention.ms")
     is_chosen = retention is not None and (retention.value, retention.source) == ("-1", "topic")
@@ -101,7 +113,7 @@ def _wants_all_records(facts: Facts, topic: str) -> bool:
 def users_text(facts: Facts, disk: Disk) -> str:
     """Name what takes much of a disk, and can't be made smaller by deleting old records."""
     sizes = topic_sizes(disk)
-    used_bytes = (disk[0].total_bytes or 0) - free_bytes_of(disk)
+    used_bytes = (disk[0].total_bytes or 0) - room_bytes_of(disk)
     sentences = []
     fixed = [topic for topic in sizes if not can_shrink(facts, topic)]
     for noun, topics in (
@@ -120,15 +132,15 @@ def users_text(facts: Facts, disk: Disk) -> str:
     return " ".join(sentences)
 
 
-# --- room now ---
-
-
 def freeing_fixes(facts: Facts, disk: Disk, *, refuses: bool) -> list[Fix]:
     """Return the commands that together make enough room, or none if no deletion would."""
     room_bytes = free_bytes_of(disk) + leaving_bytes(disk)
+    writing_bytes = HEADROOM * _margin_bytes(facts, disk) * 3 // 4
+    if room_bytes >= max(writing_bytes, _low_bytes(disk)):
+        return []  # An earlier deletion is enough, even if producers have used a part of it.
     goals = [wanted_bytes(facts, disk)]
     if refuses:  # If the topics are too small for that goal, writes can at least continue.
-        goals.append(HEADROOM * _margin_bytes(facts, disk) * 3 // 4)
+        goals.append(writing_bytes)
     for goal_bytes in goals:
         if cuts := _plan(facts, disk, goal_bytes - room_bytes):
             by_topic = grouped((cut.replica.name.topic, cut) for cut in cuts)
@@ -140,10 +152,10 @@ def freeing_fixes(facts: Facts, disk: Disk, *, refuses: bool) -> list[Fix]:
 
 
 def leaving_bytes(disk: Disk) -> int:
-    """Return the size of the segments whose records are deleted already."""
-    return sum(
+    """Return the size of the segments and files whose records are deleted already."""
+    return _deleted_bytes(disk) + sum(
         chunk.size_bytes
-        for replica in _replicas(disk)
+        for replica in replicas_on(disk)
         for chunk in replica.chunks
         if chunk.end_offset <= replica.start_offset
     )
@@ -156,7 +168,7 @@ def _removable(facts: Facts, replica: Replica) -> Sequence[Chunk]:
         return chunks
     # With a limit that is in force already, the segments only wait for their upload.
     kept_bytes = replica.size_bytes - (chunks[0].size_bytes if chunks else 0)
-    is_waiting = 0 <= _size_limit(facts, topic) <= kept_bytes
+    is_waiting = 0 <= size_limit_of(facts, topic) <= kept_bytes
     return () if is_waiting else chunks[:-1]
 
 
@@ -164,7 +176,7 @@ def _plan(facts: Facts, disk: Disk, lacking_bytes: int) -> list[_Cut]:
     """Take the same share of each partition of the chosen topics, from its start."""
     if lacking_bytes <= 0:
         return []
-    replicas = [each for each in _replicas(disk) if can_shrink(facts, each.name.topic)]
+    replicas = [each for each in replicas_on(disk) if can_shrink(facts, each.name.topic)]
     for topics in _choices(facts, replicas, lacking_bytes):
         steps = [
             (place, cut)
@@ -200,7 +212,7 @@ def _choices(facts: Facts, replicas: Sequence[Replica], lacking_bytes: int) -> I
     tiered = {topic for topic in by_size if facts.is_tiered(topic)}
     yield tiered
     plain = [topic for topic in by_size if topic not in tiered]
-    for topics in ([each for each in plain if not _wants_all_records(facts, each)], plain):
+    for topics in ([each for each in plain if not wants_all_records(facts, each)], plain):
         chosen = set(tiered)
         for topic in topics:
             is_enough = sum(sizes[each] for each in chosen) >= lacking_bytes
@@ -215,29 +227,20 @@ def _deletion(facts: Facts, topic: str, cuts: Sequence[_Cut]) -> Fix:
     ranges: dict[TopicPartition, range] = {}
     for cut in sorted(cuts, key=lambda each: (each.replica.name, each.end_offset)):
         ranges[cut.replica.name] = range(cut.replica.start_offset, cut.end_offset)
-    options = (f"--offset={name.partition}={each.stop}" for name, each in ranges.items())
-    effect = (
-        f"frees {size_text(sum(cut.size_bytes for cut in cuts))}: "
-        f"deletes its oldest {counted(sum(map(len, ranges.values())), 'record')} for good"
-    )
-    behind = {
-        printable(one.group)
-        for one in facts.readings or ()
-        if one.partition in ranges and one.committed < ranges[one.partition].stop
+    emptied = {
+        cut.replica.name for cut in cuts if cut.end_offset >= cut.replica.chunks[-1].end_offset
     }
-    if behind:
-        effect += f"; {listed(sorted(behind), 'group')} {verb(len(behind), 'has', 'have')}"
-        effect += " not read them all"
-    if _wants_all_records(facts, topic):
+    effect = f"frees {size_text(sum(cut.size_bytes for cut in cuts))}: "
+    effect += deletion_text(facts, topic, ranges, emptied_count=len(emptied))
+    if wants_all_records(facts, topic):
         effect += "; the topic asks to keep all records"
-    words = with_options([topic], *options)
-    return Fix(shell_command("raftlog", "topics", "delete-records", *words), effect)
+    return Fix(deletion_command(topic, ranges), effect)
 
 
 def _archiving(facts: Facts, topic: str, cuts: Sequence[_Cut]) -> Fix:
     kept_bytes = min(cut.replica.size_bytes - cut.size_bytes for cut in cuts)
     return Fix(
-        _alter(topic, {"local.retention.bytes": kept_bytes}),
+        alter_command(topic, {"local.retention.bytes": kept_bytes}),
         f"frees {size_text(sum(cut.size_bytes for cut in cuts))}, and deletes nothing: from now "
         f"on, only the archive has what is beyond {size_text(kept_bytes)} of each partition",
     )
@@ -249,9 +252,8 @@ def stopped_fixes(facts: Facts, disk: Disk) -> list[Fix]:
     place = max(disk, key=lambda each: sum(replica.size_bytes for replica in each.replicas))
     sizes = {name: size for name, size in topic_sizes([place]).items() if can_shrink(facts, name)}
     topics = [name for name, size in sizes.items() if size > LARGE_SHARE * max(sizes.values())]
-    running = Fix("raftlog doctor", "if the node runs: says what to delete there")
     if not topics or lacking_bytes <= 0:
-        return [running]
+        return []
     size = f"--size={-(-lacking_bytes // MIB)}MiB"
 
     def free(*options: str) -> str:
@@ -260,73 +262,16 @@ def stopped_fixes(facts: Facts, disk: Disk) -> list[Fix]:
 
     return [
         Fix(free(), "if the node has stopped: shows which old records it would delete"),
-        Fix(free("--execute"), "after that: deletes them for good"),
-        running,
+        Fix(free("--execute"), "after that: deletes them for good, even if they are unread"),
+        Fix("raftlog doctor", "if the node runs: says what to delete there"),
     ]
 
 
-# --- room for ever ---
-
-
-def size_limits(facts: Facts, disk: Disk) -> dict[str, int]:
-    """Return a limit for the partitions of each growing topic, with which the disk keeps room.
-
-    The topics share the free space in proportion to their growth.
-    """
-    growing = grouped(
-        (each.name.topic, each)
-        for each in _replicas(disk)
-        if _pace(each) and can_shrink(facts, each.name.topic)
-        if facts.is_tiered(each.name.topic) or not _wants_all_records(facts, each.name.topic)
-    )
-    paces = {topic: sum(map(_pace, replicas)) for topic, replicas in growing.items()}
-    room_bytes = free_bytes_of(disk) - wanted_bytes(facts, disk)
-    limits = {}
-    for topic, replicas in growing.items():
-        share_bytes = room_bytes * paces[topic] / sum(paces.values())
-        each_bytes = (sum(each.size_bytes for each in replicas) + share_bytes) / len(replicas)
-        segment_bytes = max(each_bytes / (SEGMENTS_PER_LIMIT + 1), MIB)
-        limits[topic] = max(int((each_bytes - segment_bytes) // MIB), 1) * MIB
-    return limits
-
-
-def _pace(replica: Replica) -> float:
-    return max((each.bytes_per_s for each in replica.growth if each.ends_s > 0), default=0)
-
-
-def limiting_fixes(facts: Facts, disk: Disk, disks: Sequence[Disk]) -> Iterator[Fix]:
-    """Yield the commands that limit the growing topics of a disk.
-
-    A limit suits all `disks` that are filling, so that no command undoes another one.
-    """
-    of_all = [size_limits(facts, each) for each in disks]
-    for topic in size_limits(facts, disk):
-        limit_bytes = min(each[topic] for each in of_all if topic in each)
-        if 0 <= _size_limit(facts, topic) <= limit_bytes:
-            continue
-        is_tiered = facts.is_tiered(topic)
-        configs = {"local.retention.bytes" if is_tiered else "retention.bytes": limit_bytes}
-        segment_bytes = max(limit_bytes // SEGMENTS_PER_LIMIT // MIB, 1) * MIB
-        if segment_bytes < int(facts.topic_setting(topic, "segment.bytes") or 0):
-            configs["segment.bytes"] = segment_bytes
-
-        replicas = [each for each in _replicas(disk) if each.name.topic == topic]
-        lasts = duration_text(limit_bytes / max(map(_pace, replicas)))
-        older = "only in the archive" if is_tiered else "deleted"
-        effect = (
-            f"from now on, keeps {size_text(limit_bytes)} of each partition, "
-            f"which is {lasts} at this pace; older records are {older}"
-        )
-        if surplus_bytes := sum(max(each.size_bytes - limit_bytes, 0) for each in replicas):
-            effect += f", up to {size_text(surplus_bytes)} of this disk at once"
-        yield Fix(_alter(topic, configs), effect)
-
-
-def _size_limit(facts: Facts, topic: str) -> int:
+def size_limit_of(facts: Facts, topic: str) -> int:
     """Return how much of each partition a broker keeps, or -1."""
     return kept_on_disk((facts.topic_settings or {}).get(topic, {}))[1]
 
 
-def _alter(topic: str, configs: Mapping[str, int]) -> str:
+def alter_command(topic: str, configs: Mapping[str, int]) -> str:
     options = (word for name, value in configs.items() for word in ("--config", f"{name}={value}"))
     return shell_command("raftlog", "topics", "alter", *with_options([topic], *options))

@@ -21,24 +21,31 @@ from .disk_fixes import (
     free_bytes_of,
     freeing_fixes,
     leaving_bytes,
-    limiting_fixes,
+    room_bytes_of,
     stopped_fixes,
     topic_sizes,
     users_text,
+)
+from .disk_limits import (
+    HORIZONS_S,
+    URGENT_S,
+    Limits,
+    backlog_text,
+    limiting_fixes,
+    plan_limits,
+    surplus_bytes,
 )
 from .faults import effects_of, fault_finding
 from .nodes import start_fix
 
 FULL_INODES: Final = 20  # With fewer, a start or a new partition may fail.
 SAME_SHARE: Final = 0.01  # Directories on one disk report nearly the same free space.
-DAY_S: Final = 24 * 3600.0
-URGENT_S: Final = 12 * 3600.0  # A disk that will be full sooner is a problem, and not a warning.
-# Pairs of a window and a horizon: the growth within the window is extrapolated up to the horizon.
-# The longest window sees steady growth early, and a single import hardly moves it.
-HORIZONS_S: Final = ((3600.0, URGENT_S), (DAY_S, 7 * DAY_S), (7 * DAY_S, 30 * DAY_S))
 BEFORE_FULL: Final = (
     "When its disk is full, a broker refuses producers, "
     "and hands over its partitions to brokers that have room."
+)
+WITHOUT_LOSS: Final = (
+    "Enlarge the disk, remove other files, or move partitions away: that loses no record."
 )
 WHILE_FULL: Final = (
     "Reads, deletions and retention continue. The broker takes records again when there is room."
@@ -74,7 +81,7 @@ def check_space(facts: Facts) -> Iterator[Finding]:
     disks = disks_of(facts.directories or ())
     full = [fault for fault in facts.faults if fault.kind == Why.FULL_DISK and fault.is_judged]
     yield from _full_without_sizes(facts, full, disks)
-    filling = [disk for disk in disks if any(forecasts(disk, free_bytes_of(disk)))]
+    limits = plan_limits(facts, [disk for disk in disks if seconds_left(facts, disk) is not None])
     for disk in disks:
         counts = (_free_inodes(facts, directory) for directory in disk)
         inodes = min((count for count in counts if count is not None), default=FEW_INODES)
@@ -82,16 +89,22 @@ def check_space(facts: Facts) -> Iterator[Finding]:
             yield _few_inodes(disk, inodes)
         if inodes < FULL_INODES and free_bytes_of(disk) >= LOW_SHARE * (disk[0].total_bytes or 0):
             continue  # That explains why producers are refused.
-        if finding := _lack_of_space(facts, disk, full, filling):
+        if finding := _lack_of_space(facts, disk, full, limits):
             yield finding
 
 
+def seconds_left(facts: Facts, disk: Disk) -> float | None:
+    """Return when a disk will be full, counting what is about to be deleted, or None."""
+    room_bytes = room_bytes_of(disk) + surplus_bytes(facts, disk)
+    return min((seconds for _, seconds in forecasts(disk, room_bytes)), default=None)
+
+
 def _lack_of_space(
-    facts: Facts, disk: Disk, faults: Sequence[NodeFault], filling: Sequence[Disk]
+    facts: Facts, disk: Disk, faults: Sequence[NodeFault], limits: Limits
 ) -> Finding | None:
     total = disk[0].total_bytes or 0
     free = free_bytes_of(disk)
-    left_s = min((seconds for _, seconds in forecasts(disk, free)), default=None)
+    left_s = seconds_left(facts, disk)
     refuses = any(_refuses_producers(facts, directory) for directory in disk)
     is_full = refuses or (free < FULL_SHARE * total and free < FULL_BYTES)
     is_low = refuses or (free < LOW_SHARE * total and free < LOW_BYTES)
@@ -111,27 +124,35 @@ def _lack_of_space(
             text += ", so producers are refused"
         meaning = WHILE_FULL if fault is None else f"{effects_of(facts, fault)} {WHILE_FULL}"
 
+    sentences = [meaning, _unlimited_text(disk), users_text(facts, disk)]
+    if leaving := leaving_bytes(disk):
+        sentences.append(f"Deleted records still take {size_text(leaving)}, which is freed soon.")
+    sentences.append(WITHOUT_LOSS)
+    is_running = any(directory.host for directory in disk)  # Else `doctor DIR` has read the files.
     if not is_low:
-        fixes = list(limiting_fixes(facts, disk, filling))
-    elif any(directory.host for directory in disk):  # These brokers have answered, so they run.
+        fixes = list(limiting_fixes(facts, disk, limits))
+        sentences.append(backlog_text(disk, limits))
+    elif is_running:
         fixes = freeing_fixes(facts, disk, refuses=refuses)
     else:
         fixes = stopped_fixes(facts, disk)
-    sentences = [meaning, _unlimited_text(disk), users_text(facts, disk)]
-    if leaving := leaving_bytes(disk):
-        sentences.append(f"The next retention check frees {size_text(leaving)} of deleted records.")
-    elif not fixes:
-        sentences.append("Enlarge the disk, remove other files, or move partitions away.")
-    look = shell_command("raftlog", "cluster", "log-dirs", "--broker", nodes[0], "--replicas")
     is_urgent = is_full or (left_s is not None and left_s < URGENT_S)
     return Finding(
         Level.PROBLEM if is_urgent else Level.WARNING,
         text,
         " ".join(filter(None, sentences)),
-        (*fixes, Fix(look, "shows what takes the space")),
+        (*fixes, _look_at(disk, is_running=is_running)),
         tuple(f"broker {node}" for node in nodes),
         is_cause=refuses,
     )
+
+
+def _look_at(disk: Disk, *, is_running: bool) -> Fix:
+    if not is_running:
+        return Fix(shell_command("df", "-h", disk[0].path), "shows the disk and its free space")
+    options = ("--broker", disk[0].broker, "--replicas")
+    command = shell_command("raftlog", "cluster", "log-dirs", *options)
+    return Fix(command, "shows what takes the space")
 
 
 def _brokers_of(disk: Disk) -> list[int]:

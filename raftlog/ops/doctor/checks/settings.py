@@ -25,6 +25,7 @@ from raftlog.node.core.metadata.configs import UNCHOSEN, names_of
 
 from ..facts import Facts, Setting
 from ..findings import Finding, Fix, Level, listed, some, verb
+from .deletions import deletion_command, deletion_text
 from .nodes import start_command
 from .replicas import INTERNAL, arguments, replica_counts, replicas_wanted
 from .versions import is_upgrading
@@ -203,9 +204,14 @@ def _blocked_by_future(facts: Facts) -> Iterator[Finding]:
     records = facts.future_records or {}
     for topic, names in grouped((name.topic, name) for name in sorted(records)).items():
         first = names[0]
-        offset, timestamp_ms = records[first]
+        offset, timestamp_ms, *_ = records[first]
         options = ("--partition", str(first.partition), "--offset", str(offset))
-        cuts = (f"--offset={name.partition}={records[name][0] + 1}" for name in names)
+        ranges = {name: records[name].blocking for name in names}
+        emptied_count = sum(records[name].is_all for name in names)
+        when = "once the records of those segments may go"
+        if emptied_count:  # A new record would keep the active segment, and with it the timestamp.
+            when += ", and with the producers stopped until the next retention check"
+        effect = deletion_text(facts, topic, ranges, emptied_count=emptied_count)
         yield Finding(
             Level.WARNING,
             f"a timestamp in the future blocks the retention of {some(names, 'partition')}: "
@@ -218,10 +224,7 @@ def _blocked_by_future(facts: Facts) -> Iterator[Finding]:
                     shell_command("raftlog", "consume", *options, "--count", "1", names=[topic]),
                     "shows the record",
                 ),
-                Fix(
-                    for_topics("delete-records", [topic], *cuts),
-                    "once the records before it may go: deletes them, and that one, for good",
-                ),
+                Fix(deletion_command(topic, ranges), f"{when}: {effect}"),
             ),
             tuple(map(str, names)),
         )

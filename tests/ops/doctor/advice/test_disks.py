@@ -78,6 +78,32 @@ def test_one_topic_has_filled_the_disk(stage: Stage, time_ms: int | None) -> Non
 
 
 @row("disk-space")
+def test_a_low_disk_loses_records_only_once(stage: Stage) -> None:
+    stage.start(1, {"log.dir.min.free.bytes": QUARTER})
+    stage.run("topics", "create", "events", "-p", "1", *SMALL_SEGMENTS)
+    write(stage, "events", [QUARTER] * 40)
+    disk = stage.add_disk(stage.home(1), DISK_BYTES)
+    disk.other_bytes = disk.free_bytes - 3 * MIB
+
+    def advises_no_deletion() -> None:
+        advice = stage.advice()
+        assert "Deleted records still take" in advice.text
+        assert "delete-records" not in str(advice.commands)
+
+    def ask_at_each_step() -> None:
+        write(stage, "events", [QUARTER] * 3)
+        advises_no_deletion()
+        replicas = stage.cluster.node(1).broker.replicas
+        stage.cluster.call(replicas.periodic.free_space())  # The retention check.
+        assert list(stage.home(1).rglob("*.log.deleted"))
+        advises_no_deletion()
+        stage.cluster.clock.advance(minutes=1).close()
+
+    stage.follow("3.0 MiB of", then=ask_at_each_step, loses=["records events"], leaves=stage.codes)
+    eventually(lambda: disk.free_bytes > DISK_BYTES / 10)
+
+
+@row("disk-space")
 def test_several_topics_lose_the_same_share_and_tables_and_letters_stay(stage: Stage) -> None:
     stage.start()
     configs = {"table": "cleanup.policy=compact", "letters": "retention.ms=-1"}
@@ -176,8 +202,14 @@ def test_the_limits_for_a_disk_that_will_fill_hold(stage: Stage) -> None:
         stage.run("topics", "create", topic, "-p", "1")
         write(stage, topic, [QUARTER] * count)
     disk = stage.add_disk(stage.home(1), DISK_BYTES)
+    stage.commit("billing", "clicks", 0)
+    stage.commit("billing", "orders", 8)
+    write(stage, "clicks", [QUARTER] * 16)
+    advice = stage.advice("topic clicks would endanger records that group billing has not read")
+    assert "alter" not in str(advice.commands)
+    stage.run("groups", "delete", "billing")
     (advice,) = stage.follow("will be full")
-    assert "topics clicks (6.0 MiB) and orders (2.0 MiB) grow without a limit" in advice.text
+    assert "topics clicks (10.0 MiB) and orders (2.0 MiB) grow without a limit" in advice.text
 
     for _ in range(5):
         write(stage, "clicks", [QUARTER] * 24)

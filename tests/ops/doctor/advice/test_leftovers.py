@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 import raftlog
+from raftlog.base.dead_letters import ENABLE, TOPIC_NAME
+from raftlog.base.protocol.letter_headers import PREFIX
 
 from .holdings import holdings_of
 from .stage import Stage
@@ -48,3 +50,17 @@ def test_the_topics_and_configs_of_a_deleted_queue(stage: Stage) -> None:
     after = holdings_of(stage.cluster, stage.admin)
     assert after.items == before.items
     assert not [owner for owner, _ in after.configs if "send" in str(owner)]
+
+
+def test_no_topic_counts_as_left_over_because_of_its_name(stage: Stage) -> None:
+    def is_named() -> bool:
+        return "there is no group" in stage.run("doctor", status=None)
+
+    stage.start()
+    stage.run("topics", "create", "dlq.orders", "-p", "1", "--config", f"{ENABLE}=true")
+    stage.run("configs", "set", "group", "orders", f"{TOPIC_NAME}=dlq.orders")
+    assert not is_named()  # The queue is prepared for its first worker.
+    stage.admin.produce("dlq.orders", [raftlog.Record("job", headers={f"{PREFIX}group": "orders"})])
+    assert is_named()
+    stage.run("configs", "set", "group", "billing", f"{TOPIC_NAME}=dlq.orders")
+    assert not is_named()

@@ -63,16 +63,21 @@ def test_segments_are_larger_than_the_retention(stage: Stage, configs: dict[str,
 
 
 @row("retention")
-def test_a_timestamp_in_the_future_blocks_retention(stage: Stage) -> None:
-    stage.start()
+def test_timestamps_in_the_future_block_retention(stage: Stage) -> None:
+    stage.start(1, {"log.retention.check.interval.ms": 100})
     configs = {"retention.ms": 3_600_000, "message.timestamp.after.max.ms": 2**62}
-    stage.admin.create_topic("orders", partitions=1, configs=configs)
+    stage.admin.create_topic("orders", partitions=1, configs=configs | {"segment.bytes": MIB})
     stage.admin.create_topic("kept", partitions=1, configs=configs | {"retention.ms": -1})
-    for topic in ("orders", "kept"):
-        stage.admin.produce(topic, ["now", Record("ahead", timestamp_ms=2 * wall_ms()), "later"])
-    stage.follow(loses=["records orders"])
-    assert "ahead" in stage.output
-    assert stage.offsets("orders") == [2]
+    ahead_ms = 2 * wall_ms()
+    stage.admin.produce("kept", [Record("ahead", timestamp_ms=ahead_ms)])
+    for time_ms in [ahead_ms] * 7 + [None] * 5:  # Each segment takes three.
+        stage.admin.produce("orders", [Record(b"x" * 300_000, timestamp_ms=time_ms)])
+    stage.commit("billing", "orders", 0)
+    (advice,) = stage.follow(loses=["records orders"], leaves=["lost-records"])
+    assert "oldest 9 records for good; group billing has not read" in advice.fixes[1][1]
+    assert stage.offsets("orders") == [9, 10, 11]
+    stage.cluster.clock.advance(hours=2).close()
+    eventually(lambda: not stage.offsets("orders"))
 
 
 @row("broker-settings")

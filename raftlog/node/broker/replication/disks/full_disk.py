@@ -260,6 +260,11 @@ class FullDisks:
     def full_paths(self) -> tuple[str, ...]:
         return tuple(os.path.abspath(each.path) for each in self._logs.online if each.is_full)
 
+    def deleted_bytes(self) -> dict[str, int]:
+        """Return the space that deleted segments still take, by the path of their directory."""
+        sizes = ((os.path.abspath(each.path), each.deleted_bytes()) for each in self._logs.online)
+        return {path: size_bytes for path, size_bytes in sizes if size_bytes}
+
     def _measure(self, directory: LogDirectory) -> None:
         total_bytes, free_bytes, free_inodes = self._logs.environment.files.space(directory.path)
         if free_inodes is not None:
