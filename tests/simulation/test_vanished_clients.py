@@ -114,13 +114,13 @@ def ports_in(response: Fields) -> dict[int, int]:
         (("librdkafka", "2.8.0"), False),
         (("confluent-kafka-python", "2.17.0-rdkafka-2.18.0"), True),
         (("librdkafka", "3.0.0"), True),
-        (("librdkafka", "3.12.0"), False),
+        (("librdkafka", "3.12.0"), True),
         (("librdkafka", "9" * 5000 + ".1"), False),
         (("apache-kafka-java", "2.12.0"), False),
         (("", ""), False),
     ],
 )
-def test_only_tested_releases_of_librdkafka_are_redirected(software, follows):
+def test_librdkafka_is_redirected_from_the_first_release_that_follows(software, follows):
     assert follows_redirects(software, checks_identity=False) == follows
 
 
