@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from raftlog.clients.records.formats.values import is_null_word
 from raftlog.clients.records.schemas.declared_types import ITEM, Place
 
+from .columns import OF_RECORD, RAW_VALUE
 from .formats.simple_values import PLAIN_NUMBER
 
 type Node = dict[str, Any]  # A part of a query that DuckDB has parsed.
@@ -94,6 +95,8 @@ class ColumnUses:
         self._compared: set[Reference] = set()  # These include the results of CASE.
         self._in_arithmetic: set[str] = set()
         self._has_unnamed = False
+        self._hides_fields = False
+        self._names_bytes = False
         self._qualifiers: set[str] = set()
         self._texts: set[str] = set()
         self._as_written: set[str] = set()
@@ -124,6 +127,11 @@ class ColumnUses:
             operands=_followed(self._operands, self._shapes),
         )
 
+    @property
+    def hides_bytes(self) -> bool:
+        """True if a star would show, in the bytes of a record, a field that it masks or omits."""
+        return self._hides_fields and not self._names_bytes
+
     def is_in_arithmetic(self, name: str) -> bool:
         return name in _followed(self._in_arithmetic, self._inputs)
 
@@ -150,6 +158,8 @@ class ColumnUses:
         self._add_shapes(node)
         self._add_compared(list(_sorted_by(node)))
         self._has_unnamed |= _hides_names(node)
+        self._hides_fields |= _hides_fields(node)
+        self._names_bytes |= "column_names" in node and _reference_of(node).name == RAW_VALUE
         operands = operands_of(node)
         function = function_of(node)
         is_numeric = NUMBER_FUNCTION.fullmatch(function) or BY_SIZE.fullmatch(str(node.get("type")))
@@ -277,6 +287,19 @@ def _at_position(selected: list[Node], position: int) -> list[Node]:
 
 def _is_star(expression: Node) -> bool:
     return expression.get("class") == "STAR"
+
+
+def _hides_fields(node: Node) -> bool:
+    """True for a star that leaves out or replaces a field, or chooses columns by a pattern."""
+    if not _is_star(node):
+        is_pattern = STRING_FUNCTION.fullmatch(function_of(node))
+        return bool(is_pattern) and any(map(_is_star, operands_of(node)))
+    names = [
+        *node.get("exclude_list", ()),
+        *(each["column"] for each in node.get("qualified_exclude_list", ())),
+        *(each["key"] for each in node.get("replace_list", ())),
+    ]
+    return bool(node.get("expr")) or any(name.lower() not in OF_RECORD for name in names)
 
 
 def _hides_names(node: Node) -> bool:

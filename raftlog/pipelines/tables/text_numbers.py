@@ -28,6 +28,7 @@ from .query_uses import TableUses, name_in_query
 from .usual_types import UsualType
 
 DOUBLE: Final = f"{SPELLED_NUMBER.pattern}|NaN|-?Infinity"
+AMONG_FLAGS: Final = frozenset({Form.BOOLEAN, Form.INTEGER, Form.QUOTED_INTEGER, Form.NULL_WORD})
 
 
 class NumbersInText(InvalidArgument):
@@ -66,6 +67,12 @@ class TextNumber(UsualType):
         is_json: bool = False,
     ) -> TextNumber:
         name, has_words, is_text = traits_of(summary)
+        advice = (
+            "use try_cast to leave such values out, "
+            f"or give {option(declaration_of(place, pa.string()))} for text"
+        )
+        if Form.BOOLEAN in summary.forms <= AMONG_FLAGS and summary.whole_digits <= 1:
+            advice = f"for true, false, 1 and 0, give {option(declaration_of(place, pa.bool_()))}"
         return cls(
             name,
             is_json,
@@ -73,10 +80,7 @@ class TextNumber(UsualType):
             has_words,
             is_text,
             problem=str(NumbersInText(topic, place, option)),
-            misfit=(
-                f" in {text_of_place(place)} of {topic} is no number; use try_cast to leave such "
-                f"values out, or give {option(declaration_of(place, pa.string()))} for text"
-            ),
+            misfit=f" in {text_of_place(place)} of {topic} is no number; {advice}",
         )
 
     @classmethod

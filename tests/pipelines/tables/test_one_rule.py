@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from decimal import Decimal
 
 import pyarrow as pa
@@ -196,3 +197,41 @@ def test_a_continuous_query_that_computes_nothing_sets_no_record_aside(records, 
     topic = Readers(*records, chunk_rows=chunk_rows)
     rows, failures = topic.followed("select v from t", first_count=first)
     assert (len(rows), failures) == (len(records), {})
+
+
+@pytest.mark.parametrize(
+    ("text", "is_hidden"),
+    [
+        ("select * replace (md5(email) as email) from t", True),
+        ("select * exclude (EMAIL) from t", True),
+        ("select * exclude (t.email) from t", True),
+        ("select * from (select t.* exclude (email) from t) where room > ''", True),
+        ("select columns(lambda name: name <> 'email') from t", True),
+        ("select * not like 'e%' from t", True),
+        ("select * from t", False),
+        ("select * exclude (_partition) from t", False),
+        ("select * exclude (email) from t where _raw_value is not null", False),
+    ],
+)
+def test_a_field_that_a_query_masks_is_not_in_the_bytes_of_its_rows(text, is_hidden):
+    topic = Readers(
+        '{"email": "ann@example.org", "room": 101}', '{"email": "bo@example.org", "room": "12B"}'
+    )
+    kept = b"".join(filter(None, topic.sql(text)["_raw_value"].to_pylist()))
+    assert (b"ann@example.org" not in kept) == is_hidden
+
+
+@pytest.mark.parametrize(
+    ("values", "text", "expected"),
+    [
+        ([True, 0, 1, "n/a"], "select _offset from t where v", [0, 2]),
+        ([10001, "10002", 20001], "select _offset from t where v like '100%'", [0, 1]),
+        ([10001, 2.5], "select length(v) from t", [5, 3]),
+    ],
+)
+def test_the_type_that_an_error_proposes_reads_all_values(values, text, expected):
+    topic = Readers.of(*values)
+    with pytest.raises(ClientError) as raised:
+        topic.sql(text)
+    (kind,) = re.findall(r"--types \w+=(\w+)", str(raised.value))
+    assert topic.column(text, types=[f"v={kind}"]) == expected

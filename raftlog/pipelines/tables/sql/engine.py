@@ -29,13 +29,14 @@ from raftlog.base.extras import require_version
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.connection.progress import OnProgress
 from raftlog.clients.records.record_reader.reader import Events
+from raftlog.clients.records.schemas.declared_types import Place
 from raftlog.pipelines.job_state.results import has_versions
 
 from .. import SAMPLE_DEFAULT
 from ..changes.captured import checked_definition
 from ..changes.latest import LatestRows
 from ..client import TableClient
-from ..columns import UNDECODED, distinct
+from ..columns import RAW_VALUE, UNDECODED, distinct
 from ..conditions import cut_for
 from ..confinement import confine
 from ..declared import Wanted, wanted_by_topic
@@ -96,6 +97,9 @@ NO_COLUMN: Final = re.compile(
 WRONG_TYPE: Final = re.compile(
     r"Binder Error: (No function matches|Cannot (compare|mix))"
     r"|Conversion Error: Could not convert string"
+)
+NUMBER_AS_TEXT: Final = re.compile(
+    r"Binder Error: No function matches .*\((BIGINT|DOUBLE|DECIMAL)\b(?s:.*)\(string VARCHAR"
 )
 NO_EXTENSION: Final = re.compile(r"(.* exists in the \w+ extension)\.\n")
 
@@ -381,7 +385,7 @@ def _prepare(
         scans.warn(warning)
     usual_types = {view.file: view.usual_types for view in views}
     usual_types |= {each.table.topic.name: each.table.usual_types for each in opened}
-    register = partial(_register, database, opened, views)
+    register = partial(_register, database, opened, views, hides_bytes=tables.uses.hides_bytes)
     may_bind = not _reads_pipe(request)
     text = converted_text(
         database,
@@ -403,20 +407,22 @@ def _prepare(
 
 
 def _register(
-    database: Any, topics: Sequence[TopicDataset], views: Sequence[FileView]
+    database: Any, topics: Sequence[TopicDataset], views: Sequence[FileView], *, hides_bytes: bool
 ) -> dict[str, list[Column]]:
     """Register the tables, and return their columns by their names in lower case."""
     columns = register_views(database, views)
     for dataset in topics:
         table = dataset.table = dataset.table.narrowed()
-        database.register(table.topic.name, _with_numbers(database, dataset))
+        database.register(table.topic.name, _converted(database, dataset, hides_bytes=hides_bytes))
         columns[table.topic.name.lower()] = columns_of(table.schema.names, table.usual_types)
     return columns
 
 
-def _with_numbers(database: Any, dataset: TopicDataset) -> Any:
+def _converted(database: Any, dataset: TopicDataset, *, hides_bytes: bool) -> Any:
     """Convert the columns of numbers in strings that need one type in the whole query."""
-    conversions = {}
+    conversions: dict[Place, str] = {}
+    if hides_bytes and RAW_VALUE in dataset.schema.names:
+        conversions[(RAW_VALUE,)] = "null::blob"
     for place, usual in dataset.table.usual_types.items():
         if isinstance(usual, TextNumber) and usual.form == "number":
             usual.may_narrow = True
@@ -562,6 +568,8 @@ class Scans(Events):
                 f"{problem}; `raftlog sql` loads no extensions, "
                 "so use DuckDB itself with raftlog.read"
             )
+        if NUMBER_AS_TEXT.match(reason):
+            return f"{reason}\nFor a field whose numbers are codes, give --types FIELD=string."
         if NO_COLUMN.match(reason) and self.may_lack_fields:
             return (
                 f"{reason}\nIf only few records have this field, the sample may have missed it: "
