@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 from starlette.testclient import TestClient
 
+import raftlog
 from raftlog import Admin, ClientError, Reject, work
 from raftlog.base.config.group import KEYS as GROUP_KEYS
 from raftlog.base.config.topic import KEYS as TOPIC_KEYS
@@ -179,17 +180,25 @@ def test_the_pages_of_the_console(servers: str, console: TestClient) -> None:
 
 
 @pytest.mark.long
-def test_raftlog_has_each_config_of_kafkas_topics_and_groups(servers: str) -> None:
+def test_each_config_of_kafkas_topics_and_groups_exists_or_is_a_listed_difference(
+    servers: str,
+) -> None:
     with Admin(servers, timeout_s=60) as admin:
         admin.create_topic("configs")
         of_topic = eventually(
             lambda: admin.describe_configs("topic", "configs"), ignoring=ClientError
         )
         of_group = admin.describe_configs("group", "configs")
+        # Kafka does not describe its internal configs, but it takes them.
+        for name in GROUP_KEYS.keys() - of_group.keys():
+            if not name.startswith(OWN_GROUP_CONFIGS):  # `migrate to-kafka` names those.
+                admin.alter_configs(
+                    "group", "configs", configs={name: 60_000 if ".ms" in name else 1}
+                )
     assert sorted(of_topic.keys() - TOPIC_KEYS.keys()) == []
-    assert sorted(of_group.keys() - GROUP_KEYS.keys()) == []
-    # `raftlog migrate to-kafka` names these, because Kafka deletes them.
-    assert all(name.startswith(OWN_GROUP_CONFIGS) for name in GROUP_KEYS.keys() - of_group.keys())
+    differences = (Path(raftlog.__file__).parent / "docs/reference/compatibility.md").read_text()
+    lacking = of_group.keys() - GROUP_KEYS.keys()
+    assert sorted(name for name in lacking if f"`{name}`" not in differences) == []
 
 
 @pytest.mark.long

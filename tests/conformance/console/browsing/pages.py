@@ -11,6 +11,7 @@ from playwright.sync_api import Browser, Page
 from raftlog_cli.commands.console import listening
 
 from raftlog.ops.console.serving import make_server
+from tests.waiting import eventually
 
 TIMEOUT_MS: Final = 60_000
 
@@ -48,6 +49,15 @@ def opened_page(browser: Browser, address: str, **options: Any) -> Iterator[Page
 
 
 def press(page: Page, key: str) -> None:
-    """Press a key when the page has been painted. Before that, Chromium drops what is typed."""
-    page.evaluate("new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))")
+    """Press a key once the page hears keys. After a navigation, Chromium drops the first ones."""
+    page.evaluate(
+        "window.hearsKeys = false;"
+        "addEventListener('keydown', () => (window.hearsKeys = true), {capture: true, once: true})"
+    )
+
+    def hears_keys() -> bool:
+        page.keyboard.press("Shift")
+        return bool(page.evaluate("window.hearsKeys"))
+
+    eventually(hears_keys, "the page to hear keys")
     page.keyboard.press(key)
