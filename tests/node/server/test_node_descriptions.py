@@ -15,14 +15,14 @@ from raftlog.node.broker.cluster import auto_topics
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.network.peers import PeerUnreachable
 
-# The order that Kafka 4.4.0 returns, without configs that raftlog does not have.
+# The order that Kafka 4.4.0 returns.
 ORDER_IN_KAFKA = """
 compression.type errors.deadletterqueue.group.enable remote.copy.lag.bytes remote.log.delete.on.disable leader.replication.throttled.replicas
 remote.storage.enable min.insync.replicas segment.jitter.ms remote.log.copy.disable local.retention.ms cleanup.policy flush.ms
 follower.replication.throttled.replicas compression.lz4.level segment.bytes retention.ms compression.gzip.level remote.copy.lag.ms flush.messages
 compression.zstd.level max.compaction.lag.ms file.delete.delay.ms max.message.bytes min.compaction.lag.ms message.timestamp.type
 local.retention.bytes preallocate index.interval.bytes min.cleanable.dirty.ratio unclean.leader.election.enable retention.bytes
-delete.retention.ms message.timestamp.after.max.ms message.timestamp.before.max.ms segment.ms segment.index.bytes
+delete.retention.ms message.timestamp.after.max.ms max.decompressed.message.bytes message.timestamp.before.max.ms segment.ms segment.index.bytes
 """  # noqa: E501
 OWN_CONFIGS = (
     "mirror.source",
