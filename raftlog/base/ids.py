@@ -166,7 +166,7 @@ def parse_uuid(text: str) -> uuid.UUID:
     return uuid.UUID(bytes=raw)
 
 
-GROUP_CHARACTERS_MAX: Final = 100  # Of a group's name, within the name of a topic.
+GROUP_CHARACTERS_MAX: Final = 100  # A topic's name has this much of its group's name.
 
 
 def unique_name(name: str, legal: str, length_max: int) -> str:

@@ -19,7 +19,7 @@ from raftlog.base.protocol.compression import Compression, compress
 # decompress the first, and 0.7 ms to compress the second.
 DECOMPRESSED_INLINE_BYTES_MAX: Final = 64 * 1024
 COMPRESSED_INLINE_BYTES_MAX: Final = 8 * 1024
-GZIP_INLINE_BYTES_MAX: Final = 32 * 1024  # Of input. If that is empty blocks, it takes 2.5 ms.
+GZIP_INLINE_BYTES_MAX: Final = 32 * 1024  # This much input of empty blocks takes 2.5 ms.
 # A larger content is huge. Ordinary batches of a megabyte stay below it.
 ORDINARY_CONTENT_BYTES_MAX: Final = 4 * 2**20
 

@@ -39,7 +39,7 @@ _INT32: Final = struct.Struct(">i")
 _CANARY: Final = bytes.fromhex("c1f59be2a7d38efb")
 SNAPPY_SIZE_CUT_OFF: Final = "the size of a snappy block is cut off"
 GZIP_WINDOW_BITS: Final = 31
-_GZIP_STEP_BYTES: Final = 32 * 1024  # Of input. zlib copies the rest of it after each member.
+_GZIP_STEP_BYTES: Final = 32 * 1024  # zlib copies the rest of its input after each member.
 # A trial reads this many blocks or members, and one more for each TRIAL_BLOCK_BYTES of its limit.
 # Clients write blocks of 32 KiB or more.
 TRIAL_BLOCKS_MIN: Final = 2

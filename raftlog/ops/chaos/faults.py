@@ -84,7 +84,7 @@ class Faults:
         self._elect = elect
         self._moves = moves
         self._work = work
-        self._refusal_count = 0  # Of all disks, when `fill_with_records` filled them.
+        self._refusal_count = 0  # The disks' total when `fill_with_records` filled them.
         self._read_followers = read_followers
         self._chosen: list[int] = []
         # The nodes that were corrupted since the last scrub.

@@ -348,7 +348,7 @@ class Facts:
     # Only where retention is by time.
     future_records: Mapping[TopicPartition, FutureRecords] | None = None
     readings: Sequence[Reading] | None = None
-    # Those of the jobs that `readings` leaves out. Empty unless advice may delete records.
+    # The jobs' positions that `readings` leaves out. Empty unless advice may delete records.
     job_readings: Sequence[Reading] | None = None
     # The offsets of groups, with or without members, that are beyond the end of their partition.
     beyond_end: Sequence[Reading] | None = None

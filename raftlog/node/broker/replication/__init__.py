@@ -6,7 +6,7 @@ replica_manager.py       the entry for appends, fetches and deletions
 roles.py                 applies the cluster image: which partitions to lead, follow or remove
 joint_appends.py         appends the batches of several producers in one write
 validation_scheduler.py  schedules the validation of produced batches
-shared_places.py         a semaphore that serves clients in turns
+shared_places.py         a semaphore that serves clients round-robin
 committed.py             reads the committed records of a partition for its coordinator
 suspension.py            suspends the leadership of an isolated broker
 log_reports.py           reports the log ends of leaderless partitions to the controller

@@ -1,4 +1,4 @@
-"""A semaphore that serves clients in turns, however many tasks of each client wait."""
+"""A semaphore that serves clients round-robin, however many tasks of each client wait."""
 
 from __future__ import annotations
 

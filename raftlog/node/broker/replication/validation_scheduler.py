@@ -5,7 +5,7 @@ continues on the loop in steps. Threads run only the codecs.
 
 A batch needs a *place* while a thread works on it, and while its decompressed records are in
 memory. Huge batches have a place of their own, and no batch waits for a place while it holds
-another. Clients get the places in turns. A batch whose records take long gives its place up for
+another. Clients take turns for a place. A batch whose records take long gives its place up for
 those that wait, and is decompressed again when its turn has come.
 
 Work is an estimate of CPU time, in nanoseconds on a core of 2 GHz. It is computed from the sizes

@@ -31,8 +31,9 @@ MARGIN: Final = "log.dir.min.free.bytes"
 MARGIN_BYTES_DEFAULT: Final = 64 * MIB
 # A node takes records again at 1.25 margins, and then fills its own reserves.
 HEADROOM: Final = 2
-LARGE_SHARE: Final = 1 / 4  # Of the largest topic. Smaller ones lose records only if they must.
-NAMED_SHARE_MIN: Final = 0.1  # Of the used space.
+# A topic below this share of the largest one loses records only if it must.
+LARGE_SHARE: Final = 1 / 4
+NAMED_SHARE_MIN: Final = 0.1  # This is a share of the used space.
 
 
 class _Cut(NamedTuple):

@@ -105,7 +105,7 @@ class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
     scale: int = 0
     exceeds_long: bool = False
     exceeds_double: bool = False  # A double would change the digits of a number.
-    fields: dict[str, Summary] = {}  # Those of its objects.
+    fields: dict[str, Summary] = {}  # The fields of its objects.
     item: Summary | None = None  # The items of its lists.
 
     @classmethod
