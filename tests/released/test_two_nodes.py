@@ -159,6 +159,9 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoNodes]:
 
 def test_everything_is_as_it_was(cluster: TwoNodes) -> None:
     group = cluster.document("groups", "describe", "billing")
+    configs = cluster.document("configs", "get", "group", "billing")
+    for config in (*configs["configs"], *cluster.expected["configs of group billing"]["configs"]):
+        del config["synonyms"]  # These have the defaults, which are not stored.
     found = {
         "records": cluster.records(),
         "places": {
@@ -173,7 +176,7 @@ def test_everything_is_as_it_was(cluster: TwoNodes) -> None:
                 for each in group["partitions"]
             ],
         ],
-        "configs of group billing": cluster.document("configs", "get", "group", "billing"),
+        "configs of group billing": configs,
         "features": {
             row["feature"]: row["level"] for row in cluster.document("cluster", "features")
         },

@@ -65,7 +65,8 @@ def test_offsets_are_reset_after_a_preview(
     assert "The group has no members." in page
     assert page.count(">15</td>") == 2
     assert browser.get(f"/groups/{group}/lag").json()["lag"][0] == 30
-    assert ">30</span>" in browser.get("/groups", params={"search": group}).text
+    # Unless it sorts by lag, the list leaves out a lag that takes long to compute.
+    assert ">30</span>" in browser.get("/groups", params={"search": group, "sort": "lag"}).text
     ways = (
         ({"to": "start"}, "5 offsets read again", 0),
         ({"to": "end"}, "20 offsets skipped", 20),
