@@ -37,7 +37,7 @@ from .formats.shapes import (
     same,
     struct_shape,
 )
-from .formats.types import MIXED, NO_FIELDS, VALUE, Type, stored, struct_of
+from .formats.types import NO_FIELDS, VALUE, Type, stored, struct_of, unmixed
 from .origin import DECLARED, Origin, kind_of, last_headers
 from .typed_records import TYPES_HEADER, types_in, with_bytes
 
@@ -98,7 +98,7 @@ class Decoder:
         """
         # False if the one column is the whole value, also with a schema.
         self.has_fields = has_fields and not is_whole
-        self.type = with_simple_types(kind, lambda each: pa.string() if each == MIXED else each)
+        self.type = with_simple_types(kind, unmixed)
         self._kind = kind
         self._origin = origin
         self._is_whole = is_whole

@@ -39,6 +39,7 @@ from .formats.places import (
     type_at,
     values_at,
     with_fallback,
+    with_simple_types,
     with_type_at,
 )
 from .formats.rule import Field, Source, decide, with_shapes
@@ -55,6 +56,7 @@ from .formats.types import (
     finished,
     is_number,
     item_width_max,
+    unmixed,
 )
 from .misspellings import misspellings
 from .origin import (
@@ -250,7 +252,9 @@ class Survey:
         headers = last_headers(raw, TYPES_HEADER)
         if any(headers):
             distinct = dict.fromkeys(headers[row] for row in rows)
-            self._named = reduce(common_type, map(types_in, distinct), self._named)
+            named = reduce(common_type, map(types_in, distinct), self._named)
+            # Numbers and later text are text, as without the headers.
+            self._named = with_simple_types(named, unmixed)
 
     def _ask_registry(self, *, is_named: bool) -> None:
         """Load the versions of the subject. `is_named` means that a header names a schema."""
@@ -605,7 +609,9 @@ class Survey:
             with suppress(HiddenRegistry):  # No record needs a schema yet.
                 self._ask_registry(is_named=False)
         json_schema = reduce(common_type, self._schema_types(is_json=True))
-        return Field(NO_FIELDS, schema=self._evolved(), json_schema=json_schema)
+        # A header may name only some fields, so the records give their order.
+        order = pa.struct({} if self._schemas else dict.fromkeys(self.summary.fields, UNKNOWN))
+        return Field(order, schema=self._evolved(), json_schema=json_schema)
 
     def declared(self) -> Type:
         """Return only the fields of the schemas. Call `fields` first."""

@@ -7,7 +7,7 @@ there, `binary` means base64. The name of the header is its version: another for
 from __future__ import annotations
 
 import base64
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
@@ -23,11 +23,13 @@ from .declared import arrow_type
 from .formats.misfits import declaration_of
 from .formats.nested_casts import cast_array
 from .formats.places import parts_of, type_at, with_type_at
-from .formats.types import JSON, LISTS, NO_FIELDS, UNKNOWN, VALUE, Type, is_one_of
+from .formats.types import LISTS, NO_FIELDS, UNKNOWN, VALUE, Type, is_one_of
 from .query_uses import name_in_query
 
 TYPES_HEADER: Final = "raftlog.types"
 HEADERS_KEPT_MAX: Final = 100
+
+type Guessed = frozenset[tuple[str, Type]]  # Fields by their names in lower case, and their types.
 
 
 def with_header_types(rows: pa.Table) -> pa.Table:
@@ -56,14 +58,14 @@ def _nameable(kind: Type) -> Type:
     return pa.timestamp(kind.unit, "UTC") if types.is_timestamp(kind) else kind
 
 
-def types_header(schema: pa.Schema, untyped: Collection[str] = ()) -> tuple[str, bytes]:
+def types_header(schema: pa.Schema, guessed: Guessed = frozenset()) -> tuple[str, bytes]:
     """Return the header for rows of `with_header_types`. Raises InvalidArgument.
 
-    It leaves out the fields of JSON or text whose names, in lower case, are in `untyped`.
+    It leaves out the `guessed` fields.
     """
     fields = [field for field in schema if field.name not in OF_RECORD]
     text = ",".join(
-        each for field in fields for each in _declarations((field.name,), field.type, untyped)
+        each for field in fields for each in _declarations((field.name,), field.type, guessed)
     )
     header = text.encode()
     if text and types_in(header) == NO_FIELDS:
@@ -74,18 +76,18 @@ def types_header(schema: pa.Schema, untyped: Collection[str] = ()) -> tuple[str,
     return TYPES_HEADER, header
 
 
-def _declarations(place: Place, kind: Type, untyped: Collection[str]) -> Iterator[str]:
+def _declarations(place: Place, kind: Type, guessed: Guessed) -> Iterator[str]:
     """Yield the declarations of a field. Outer places come first."""
+    if (name_in_query(place), kind) in guessed:
+        return
     if types.is_decimal(kind):
         yield f"{text_of_place(place)}=decimal({kind.precision},{kind.scale})"
     elif types.is_map(kind):  # Without this, its items would be those of a list.
         yield f"{text_of_place(place)}=map<json>"
-    elif not parts_of(kind) and not (
-        kind in (JSON, pa.string()) and name_in_query(place) in untyped
-    ):
+    elif not parts_of(kind):
         yield declaration_of(place, kind)
     for step, part in parts_of(kind).items():
-        yield from _declarations((*place, step), part, untyped)
+        yield from _declarations((*place, step), part, guessed)
 
 
 @lru_cache(HEADERS_KEPT_MAX)

@@ -12,6 +12,7 @@ import pyarrow.parquet as pq
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.jobs.query.options import Options
 from raftlog.pipelines.jobs.query.query import Query
+from raftlog.pipelines.jobs.query.row_records import RowRecords
 from raftlog.pipelines.jobs.query.source import Source, Widened
 from raftlog.pipelines.jobs.query.source_types import choose_types
 from raftlog.pipelines.tables import files
@@ -77,6 +78,37 @@ class Readers(MemoryTopic):
         for _, _, reasons in steps:
             failures |= reasons
         return rows, {offset: reason for (_, offset), reason in failures.items()}
+
+    def target(self, text, *, first_count=1, key=(), named=()):
+        """Return the target of a continuous query, which starts when it has its first records.
+
+        Each step has `chunk_rows` records, and none may be set aside.
+        """
+        options = Options(text=text, target="u", key=key)
+        warn = self.warnings.append
+        topic = self.find("t")
+        target = Readers()
+        with self._scanning(), closing(Query(options, ["t"], warn=warn)) as bound:
+            scanner = Scanner(self, topic, Events())
+            first = topic._replace(offsets={0: topic.offsets[0][:first_count]})
+            types = choose_types(self, scanner, first, bound, options, warn)
+            source = Source(self, topic, bound, options, warn, types)
+            for raw, _ in scanner.chunks(topic.offsets):
+                while True:
+                    try:
+                        records, _, reasons = source.decode(raw)
+                        break
+                    except Widened as widened:
+                        source = Source(self, topic, bound, options, warn, widened.types)
+                rows, failures = bound.run(records)
+                assert reasons | failures == {}
+                encoder = RowRecords(
+                    key, is_text=False, guessed=source.guessed, named=named, warn=warn
+                )
+                for each in encoder.of_step(rows):
+                    keys = [each.key and each.key.decode()]
+                    target.send(each.value.decode(), keys=keys, headers=dict(encoder.headers))
+        return target
 
     @contextmanager
     def _scanning(self):

@@ -23,6 +23,8 @@ from tests.pipelines.tables.readers import Readers
 
 PRICES = ['{"v": 10}', '{"v": 20}', '{"v": "12.50"}', '{"v": 30}', '{"v": "100"}']
 FLAT = streams(is_nested=False) | streams(kinds=messy.NUMBER_KINDS, is_nested=False)
+# DuckDB reads a fraction of a JSON file as a double, which has at most 17 digits.
+IN_FILES = [each for each in messy.NUMBER_KINDS if each is not messy.long_fractions]
 SIZES = st.integers(1, 4)
 
 
@@ -206,6 +208,29 @@ def test_sql_computes_as_python_does(records, chunk_rows, sample):
 
 
 @settings(max_examples=settings().max_examples // 2)
+@given(streams(kinds=IN_FILES, is_nested=False))
+@example(['{"v": 9007199254740993}', '{"v": 0.5}'])
+@example(['{"v": 9007199254740993}', '{"v": 0.5}', '{"v": "n/a"}'])
+@example(['{"v": 10000000000000000000007}', '{"v": 1}'])
+@example(['{"v": "9"}', '{"v": "10"}'])
+def test_a_local_file_computes_like_a_topic(tmp_path_factory, records):
+    numbers, _ = numbers_and_words(records)
+    if not numbers:
+        return
+    folder = tmp_path_factory.mktemp("files")
+    (folder / "t.jsonl").write_text("\n".join(records))
+    cells = (re.search(r'"v": (?:null|([^,}]+))', each)[1] or "" for each in records)
+    (folder / "t.csv").write_text("id,v\n" + "".join(f"1,{each}\n" for each in cells))
+    for file in folder.iterdir():
+        row = Readers().sql(f"select sum(v), max(v), count(v + 0) from '{file}'")
+        total, most, count = (each[0].as_py() for each in row.columns)
+        largest = max(map(abs, numbers))
+        assert_close(total, exact_sum(numbers), largest=largest)
+        assert Decimal(str(most)) == max(numbers)
+        assert count == len(numbers)
+
+
+@settings(max_examples=settings().max_examples // 2)
 @given(streams(kinds=[*messy.NUMBER_KINDS, messy.words], is_nested=False), SIZES, SIZES)
 @example(PRICES, 1, 1)
 @example(['{"v": "free"}', '{"v": 10.5}'], 4, 1)
@@ -230,6 +255,71 @@ def test_a_continuous_query_that_computes_nothing_sets_no_record_aside(
     topic = Readers(*records, chunk_rows=chunk_rows)
     rows, failures = topic.followed(f"select v from t {order}", first_count=first)
     assert (len(rows), failures) == (len(records), {})
+
+
+@settings(max_examples=settings().max_examples // 2)
+@given(streams(), SIZES, SIZES, st.sampled_from(["*", "v", "v as w, _offset + 1 as v"]))
+@example(['{"v": 49}', '{"v": "NA"}', '{"v": "DE"}'], 1, 1, "v")
+@example(['{"v": 10}', '{"v": "1.10"}', '{"v": "1.2.3"}'], 1, 2, "v as w, _offset + 1 as v")
+@example(['{"v": 0.5}', '{"v": "n/a"}', '{"v": NaN}'], 1, 1, "*")
+def test_the_target_of_a_continuous_query_has_the_rows_of_a_single_run(
+    records, chunk_rows, first_count, columns
+):
+    topic = Readers(*records, chunk_rows=chunk_rows)
+    text = f"select {columns} from t where _offset >= 0"
+    found = topic.target(text, first_count=first_count).read()
+    assert not any("is null among" in each for each in topic.warnings)
+    assert str(rows_of(found)) == str(rows_of(topic.sql(text)))
+
+
+@pytest.mark.parametrize(
+    ("text", "header"),
+    [
+        ("select v, v + 1 next from t", b"next=long"),
+        ("select v as w from t", b""),
+        ("select * replace (v::bigint as v) from t", b"v=long"),
+        ("select n as v from (select 2 * v n, _timestamp from t)", b"v=long"),
+    ],
+)
+def test_the_header_of_a_target_names_all_but_the_guessed_fields(text, header):
+    target = Readers.of(1).target(text)
+    assert target.records[0]["headers"] == [("raftlog.types", header)]
+
+
+def test_a_type_that_a_header_has_named_stays_in_the_header():
+    topic = Readers()
+    topic.send({"id": 1, "v": 1.5}, headers={"raftlog.types": b"v=decimal(38,2)"})
+    target = topic.target("from t")
+    assert target.records[0]["headers"] == [("raftlog.types", b"v=decimal(38,2)")]
+    for latest in (False, "rows"):
+        assert target.read(latest=latest).column_names[:2] == ["id", "v"]
+
+    target = Readers.of(49, "DE", chunk_rows=1).target("from t", named={"v"})
+    assert target.read()["v"].to_pylist() == ["49", '"DE"']
+
+
+@pytest.mark.parametrize(
+    ("values", "text", "expected"),
+    [
+        ([49, "DE", 50], "select v from t where v is not null", ["49", "DE", "50"]),
+        ([True, "n/a", False], "select v from t where v", [True]),
+        (
+            [1, "n/a", "2.5"],
+            "select v from t where v > 0",
+            [1, 2.5],
+        ),
+    ],
+)
+def test_a_field_that_a_continuous_query_tests_follows_the_rule(values, text, expected):
+    topic = Readers.of(*values, chunk_rows=1)
+    assert topic.target(text).read()["v"].to_pylist() == topic.column(text) == expected
+
+
+@pytest.mark.parametrize("condition", ["true", "k is not null"])
+def test_a_later_value_changes_no_key_of_a_target(condition):
+    topic = Readers.of(7, "7", 7.5, "A7", 7, chunk_rows=1)
+    target = topic.target(f"select v k from t where {condition}", key=["k"])
+    assert [each["key"] for each in target.records] == [b"7", b"7", b"7.5", b"A7", b"7"]
 
 
 def test_a_continuous_query_sorts_a_late_word_after_the_numbers():

@@ -122,7 +122,7 @@ def test_a_topic_of_plain_numbers_computes_with_them():
     [
         ([101, "12B"], "select count(*) from t where v = 101", 1),
         ([101, "12B"], "select count(distinct v) from t", 2),
-        ([101, "12B"], "select v from t order by _offset desc", '"12B"'),
+        ([101, "12B"], "select v from t order by _offset desc", "12B"),
         (["Up", 1776], "select max(v) from t", "Up"),
         (["9", "10.25"], "select max(v) from t", 10.25),
         (["n/a", 9], "select count(v) from t", 1),

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from raftlog.pipelines.tables.scan import Offsets, Topic
+    from raftlog.pipelines.tables.typed_records import Guessed
 
     from .position import Position
 
@@ -79,12 +80,12 @@ class Output:
         raise NotImplementedError
 
     def prepare(
-        self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
+        self, source: Topic, position: Position, *, is_text: bool, guessed: Guessed
     ) -> Position:
         """Get ready for rows, and return the position to work with. Nothing was changed before.
 
         With `is_text`, the records of the source have a column `value` instead of fields.
-        `untyped` names the fields that are JSON or text only because their type is not known.
+        The header of the rows leaves out the `guessed` fields, so that their readers guess, too.
         """
         return position
 

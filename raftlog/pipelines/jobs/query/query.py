@@ -230,6 +230,29 @@ class Query:
         has_pattern = any(node.get("class") == "STAR" and node.get("columns") for node in nodes)
         return has_pattern or syntax.uses_unnamed_columns(nodes)
 
+    def copies(self, place: Place) -> bool:
+        """True if the query at most copies a field to its target, so its type does not matter."""
+        if self._options.target is None or self.picks_unnamed_columns or self.is_key(place):
+            return False
+        nodes = self._tables.nodes
+        # A window's query may also group or sort by the positions of its columns.
+        if not self._is_per_record and (syntax.has_star(nodes) or any(map(self.has_word, place))):
+            return False
+        return syntax.used_names(nodes).isdisjoint(map(str.lower, place))
+
+    def is_key(self, place: Place) -> bool:
+        """True if the field may be a part of the keys of a stream's rows."""
+        keys = map(str.lower, self._options.key if self._is_per_record else ())
+        return not self.names_in_result(place).isdisjoint(keys)
+
+    def names_in_result(self, place: Place) -> set[str]:
+        """Return the names, in lower case, under which the result may have a field unchanged."""
+        renamed = syntax.renamed_columns(self._tables.nodes)
+        names = {name_in_query(place)}
+        while more := {alias for alias, original in renamed if original in names} - names:
+            names |= more
+        return names - {alias for alias, original in renamed if original not in names}
+
     def may_use(self, column: str) -> bool:
         """False if the query surely does not need this column of the topic."""
         nodes = self._tables.nodes

@@ -8,11 +8,12 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from raftlog.base.text.exact_json import loads, text_of
 from raftlog.clients.records.schemas.codec import header_of
 from raftlog.clients.records.text.record_types import Headers, Record
 from raftlog.pipelines.tables.columns import KEY, OF_RECORD, TIMESTAMP, TIMESTAMP_TYPE, WHOLE_VALUE
-from raftlog.pipelines.tables.formats.types import VALUE
-from raftlog.pipelines.tables.typed_records import types_header, with_header_types
+from raftlog.pipelines.tables.formats.types import JSON, VALUE
+from raftlog.pipelines.tables.typed_records import Guessed, types_header, with_header_types
 from raftlog.pipelines.tables.writing import Rows
 
 from .options import WINDOW_START
@@ -27,19 +28,25 @@ type KeysAndValues = tuple[list[bytes], list[bytes | None]]
 
 
 class RowRecords:
-    """`is_text` and `untyped` are those of the `Source`. The methods raise ClientError."""
+    """`is_text` and `guessed` are those of the `Source`. The methods raise ClientError.
+
+    Earlier rows have `named` the types of some fields. Readers hold a field to such a type, so the
+    header continues to name it.
+    """
 
     def __init__(
         self,
         key: Sequence[str],
         *,
         is_text: bool,
-        untyped: Collection[str],
+        guessed: Guessed,
+        named: Collection[str] = (),
         warn: Callable[[str], None],
     ) -> None:
         self._key = key
         self._is_text = is_text
-        self._untyped = untyped
+        self._guessed = guessed
+        self._unnamed = frozenset((name, kind) for name, kind in guessed if name not in named)
         self._warn = warn
         self.headers: Headers = []  # Each record needs these, too. The first rows set them.
 
@@ -49,7 +56,14 @@ class RowRecords:
             is_early = pc.less(rows[TIMESTAMP], EARLIEST_TIME)
             times = pc.if_else(is_early, EARLIEST_TIME, rows[TIMESTAMP])
             rows = rows.set_column(rows.schema.get_field_index(TIMESTAMP), TIMESTAMP, times)
-        return list(self._records_of(rows, self._key, WRITTEN_COLUMNS))
+        key = self._key
+        if len(key) == 1 and rows[key[0]].type == JSON and (key[0].lower(), JSON) in self._guessed:
+            # The keys 7 and A7 are the same as if the field had only numbers, or only strings.
+            texts = [text and text_of(loads(text)) for text in rows[key[0]].to_pylist()]
+            rows = rows.select([name for name in rows.schema.names if name != KEY])
+            rows = rows.append_column(KEY, pa.array(texts, pa.string()))
+            key = ()
+        return list(self._records_of(rows, key, WRITTEN_COLUMNS))
 
     def of_window(self, rows: pa.Table) -> list[Record]:
         """Return the records for the rows of one window. Their keys begin with its start."""
@@ -86,7 +100,7 @@ class RowRecords:
         rows = rows.select([name for name in rows.schema.names if name in (*names, *key, *own)])
         if not is_whole:
             rows = with_header_types(rows)
-            self.headers = self.headers or [types_header(rows.schema, self._untyped)]
+            self.headers = self.headers or [types_header(rows.schema, self._unnamed)]
         else:
             field = rows.schema.field(VALUE).with_metadata({WHOLE_VALUE: "true"})
             rows = rows.set_column(rows.schema.get_field_index(VALUE), field, rows[VALUE])

@@ -28,7 +28,7 @@ from raftlog.pipelines.tables.formats.places import Places, covers, simple_types
 from raftlog.pipelines.tables.formats.rule import AMONG_NUMBERS
 from raftlog.pipelines.tables.formats.shapes import NO_SKIPS
 from raftlog.pipelines.tables.formats.summary import NOTHING, Summary
-from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE
+from raftlog.pipelines.tables.formats.types import JSON, MIXED, UNKNOWN, VALUE, Type, unmixed
 from raftlog.pipelines.tables.origin import Origin, binary_format
 from raftlog.pipelines.tables.query_uses import name_in_query
 from raftlog.pipelines.tables.scan import Topic
@@ -74,7 +74,8 @@ class Source:
         self._query = query
         self._options = options
         self._warn = warn
-        self._on_null_word = null_word_warner(topic.name, warn)
+        self._warn_of_null_word = null_word_warner(topic.name, warn)
+        self._null_words: list[str] = []  # Other types may still keep them.
         self.types = SourceTypes.of(types)
         self._find_registry = cache(partial(client.registry, options.registry))
         self._declared = query.wanted.resolve(self._find_registry).of_values()
@@ -111,10 +112,20 @@ class Source:
             for place in captured_columns(fields).difference(self.types.gone or ())
             if self._uses.names(fields, place)
         ]
-        as_json = {place for place, each in simple_types(fields) if each == JSON} - self.types.mixed
-        passed_on = {place for place in as_json if not self._uses.names(fields, place)}
-        # The target's readers must guess the types of these fields.
-        self.untyped = frozenset(map(name_in_query, passed_on | self.types.undecided))
+        self.guessed = frozenset(
+            (name, unmixed(kind))
+            for place, kind in simple_types(fields)
+            if self._is_guessed(place, kind)
+            for name in query.names_in_result(place)
+        )
+
+    def _is_guessed(self, place: Place, kind: Type) -> bool:
+        """True if only its values tell the type of a field, also to the readers of the target."""
+        if covers(self._declared.places, place):
+            return False
+        has_type = self.types.forms["value"].has_schemas or place in self.types.typed
+        is_open = kind == JSON and self._uses.copies(place)
+        return not has_type or is_open or place in self.types.undecided
 
     @cached_property
     def needed_places(self) -> Places:
@@ -225,7 +236,7 @@ class Source:
             option=self._advice,
             is_for_sql=True,
             skips=self._skips,
-            on_null_word=self._on_null_word,
+            on_null_word=self._null_words.append,
         )
 
     def decode(self, raw: pa.RecordBatch) -> tuple[pa.Table, np.ndarray, Reasons]:
@@ -245,6 +256,9 @@ class Source:
         self._check_texts(rows)
         if self.types.gone is None and len(raw):
             raise Widened(self.types._replace(gone=frozenset()))  # Any further loss is new.
+        for reason in self._null_words:
+            self._warn_of_null_word(reason)
+        self._null_words.clear()
 
         times_ms = raw["timestamp_ms"].to_numpy()
         reasons: Reasons = {}

@@ -25,7 +25,7 @@ from raftlog.pipelines.tables.formats import summary
 from raftlog.pipelines.tables.formats.places import Places, parts_of, simple_types, type_at
 from raftlog.pipelines.tables.formats.rule import Source
 from raftlog.pipelines.tables.formats.summary import Summary
-from raftlog.pipelines.tables.formats.types import UNKNOWN, Type
+from raftlog.pipelines.tables.formats.types import NO_FIELDS, UNKNOWN, Type
 from raftlog.pipelines.tables.sampling import Survey, sample_of
 from raftlog.pipelines.tables.scan import Scanner, Topic, count_of
 from raftlog.pipelines.tables.table import Cut
@@ -55,8 +55,8 @@ class SourceTypes(NamedTuple):
     # The fields of text or JSON that the query converts. Releases before 0.9.0 did not say, and
     # compared numbers in strings as text.
     summaries: Mapping[Place, Summary] | None = {}
-    # These fields have become JSON. The headers of earlier results may name another type for them.
-    mixed: Places = frozenset()
+    # The headers of the records have named the types of these fields, so they are not guessed.
+    typed: Places = frozenset()
 
     @classmethod
     def of(cls, text: str) -> SourceTypes:
@@ -69,7 +69,7 @@ class SourceTypes(NamedTuple):
             msgspec.json.decode(schema.metadata.get(b"undecided", b"[]"), type=Places),
             msgspec.json.decode(schema.metadata.get(b"gone", b"null"), type=Places | None),
             _summaries_in(schema.metadata),
-            msgspec.json.decode(schema.metadata.get(b"mixed", b"[]"), type=Places),
+            msgspec.json.decode(schema.metadata.get(b"typed", b"[]"), type=Places),
         )
 
     @property
@@ -79,7 +79,7 @@ class SourceTypes(NamedTuple):
             "forms": self.forms,
             "undecided": self.undecided,
             "gone": self.gone,
-            "mixed": self.mixed,
+            "typed": self.typed,
             "summaries": None if self.summaries is None else summaries,
         }
         metadata = {name: msgspec.json.encode(each, order="sorted") for name, each in facts.items()}
@@ -159,6 +159,7 @@ def choose_types(
             frozenset(place for place in undecided if type_at(fields, place) == pa.string()),
             frozenset(place for place in gone if type_at(fields, place) != UNKNOWN),
             {place: each for place, each in traced.items() if place[0] in fields.names},
+            typed_in(fields, values),
         ).text
 
     text = stored(query.may_use)
@@ -180,6 +181,12 @@ def undecided_in(kind: Type, survey: Survey) -> Places:
             and field.summary.at(place).forms <= summary.NO_VALUES
         )
     )
+
+
+def typed_in(kind: Type, survey: Survey) -> Places:
+    """Return the fields of plain JSON whose types the headers of the records have named."""
+    named = NO_FIELDS if survey.has_schemas else survey.declared()
+    return frozenset(place for place, _ in simple_types(kind) if type_at(named, place) != UNKNOWN)
 
 
 def captured_columns(kind: Type) -> set[Place]:

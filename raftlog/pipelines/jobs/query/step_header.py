@@ -20,7 +20,9 @@ from raftlog.base.ids import STEP_HEADER
 from raftlog.clients.connection.errors import NotFound
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.tables.client import TableClient
+from raftlog.pipelines.tables.formats.places import simple_types
 from raftlog.pipelines.tables.origin import last_headers
+from raftlog.pipelines.tables.query_uses import name_in_query
 from raftlog.pipelines.tables.scan import Scanner, Topic
 from raftlog.pipelines.tables.typed_records import TYPES_HEADER, types_in
 
@@ -64,6 +66,12 @@ def tail_of(client: TableClient, target: str, events: Events) -> Tail:
     return Tail(
         max(steps, default=None), is_intact=not (emptied or is_compacted), records=tuple(records)
     )
+
+
+def named_in(tail: Tail) -> set[str]:
+    """Return the fields whose types the newest records name, as a query refers to them."""
+    headers = {each for raw in tail.records for each in last_headers(raw, TYPES_HEADER)}
+    return {name_in_query(at) for each in headers for at, _ in simple_types(types_in(each))}
 
 
 def dropped_by_query(

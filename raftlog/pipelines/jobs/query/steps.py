@@ -260,7 +260,7 @@ class ContinuousQuery:
         types = self._wider_types or position.facts.types
         source = self._source = Source(client, topic, query, options, signals.warn, types)
         position = self._output.prepare(
-            topic, position, is_text=source.is_text, untyped=source.untyped
+            topic, position, is_text=source.is_text, guessed=source.guessed
         )
         if len(types) <= TYPES_BYTES_MAX:  # Otherwise the next start learns them again.
             position = position.with_facts(types=types)

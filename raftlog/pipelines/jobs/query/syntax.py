@@ -57,6 +57,41 @@ def _names_in(lists: Iterable[Nodes]) -> set[str]:
     }
 
 
+def renamed_columns(nodes: Nodes) -> list[tuple[str, str | None]]:
+    """Return each alias in lower case, with the column that it renames, or None if computed."""
+    aliases = [
+        (node["alias"], node["column_names"][-1] if node["class"] == "COLUMN_REF" else None)
+        for node in nodes
+        if "class" in node and node.get("alias")
+    ]
+    for node in nodes:
+        aliases += [(each["key"], None) for each in node.get("replace_list", ())]
+        aliases += [(each["value"], each["key"]["column"]) for each in node.get("rename_list", ())]
+    return [(alias.lower(), name and name.lower()) for alias, name in aliases]
+
+
+def used_names(nodes: Nodes) -> set[str]:
+    """Return the columns and fields whose types may matter, in lower case.
+
+    Those that a query only selects are left out, unless it compares or combines whole rows.
+    """
+    combines_rows = any(
+        node.get("type") == "SET_OPERATION_NODE" or node.get("class") == "SUBQUERY"
+        for node in nodes
+    )
+    selected = {id(each) for node in nodes for each in node.get("select_list") or ()}
+    names = set()
+    for node in nodes:
+        if node.get("class") == "COLUMN_REF" and (combines_rows or id(node) not in selected):
+            names.add(node["column_names"][-1].lower())
+        names.update(map(str.lower, node.get("using_columns") or ()))
+        names.update(filter(None, [_receiver_of(node)]))
+    renamed = renamed_columns(nodes)
+    while more := {name for alias, name in renamed if name and alias in names} - names:
+        names |= more
+    return names
+
+
 def coalesced_names(nodes: Nodes) -> set[str]:
     """Return the columns that stand in for each other in a `coalesce`, in lower case."""
     return {each.get("column_names", [""])[-1].lower() for each in _alternatives(nodes)}

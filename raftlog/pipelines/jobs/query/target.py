@@ -56,6 +56,7 @@ from raftlog.pipelines.jobs.runtime.writer import (
 )
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.scan import Offsets, Scanner, Topic
+from raftlog.pipelines.tables.typed_records import Guessed
 
 from . import set_aside, target_topic
 from .continuation import change_text, layout_of, position_to_continue
@@ -66,7 +67,7 @@ from .position import Position, of_other_sources, position_in
 from .retention import refuse_expiring_table, retention_problems
 from .row_records import RowRecords
 from .rows_ahead import RowsAhead
-from .step_header import Tail, rows_after, tail_of, windows_after
+from .step_header import Tail, named_in, rows_after, tail_of, windows_after
 from .target_topic import SIZE_LIMIT, TIME_TYPE
 from .view_rows import ViewRows
 from .window_index import WindowIndex
@@ -145,13 +146,10 @@ class Target(Output):
             )
 
     def prepare(
-        self, source: Topic, position: Position, *, is_text: bool, untyped: Collection[str]
+        self, source: Topic, position: Position, *, is_text: bool, guessed: Guessed
     ) -> Position:
         self._source = source.name
         self._link = Link(source.name, self._name, self._group)
-        self._row_records = RowRecords(
-            self._options.key, is_text=is_text, untyped=untyped, warn=self._events.warn
-        )
         self._records: list[Record] = []
         self._view_records: Iterator[pa.RecordBatch] = iter(())
         self._expiry_watch = ExpiryWatch(JOB_INTERVAL_S)
@@ -168,6 +166,13 @@ class Target(Output):
         self._last_commit = _author_of(stored)
         tail = self._tail()
         last_step = tail.step
+        self._row_records = RowRecords(
+            self._options.key,
+            is_text=is_text,
+            guessed=guessed,
+            named=() if self.is_view else named_in(tail),
+            warn=self._events.warn,
+        )
         continued = position_to_continue(
             self._options, stored, position.facts.fingerprint, last_step, source
         )

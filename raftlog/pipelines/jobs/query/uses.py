@@ -18,7 +18,7 @@ from raftlog.pipelines.tables.formats.places import (
     with_type_at,
 )
 from raftlog.pipelines.tables.formats.shapes import Skips
-from raftlog.pipelines.tables.formats.types import Type
+from raftlog.pipelines.tables.formats.types import FIELDS_MAX, Type
 
 from .plans import TOPIC_SCAN
 from .query import Plan, Query
@@ -31,6 +31,8 @@ class Uses:
 
     def __init__(self, query: Query, columns: pa.Schema) -> None:
         self._query = query
+        self.copies = lru_cache(FIELDS_MAX)(query.copies)
+        self.is_key = query.is_key
         self._of_record = [each for each in columns if each.name in OF_RECORD]
         self._plan = lru_cache(self._make_plan)
 

@@ -11,6 +11,8 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
+import pyarrow as pa
+
 from raftlog.base.ids import TopicPartition
 from raftlog.base.text.display import size_text
 from raftlog.clients.connection.errors import InvalidArgument
@@ -20,6 +22,7 @@ from raftlog.pipelines.jobs.runtime.consent import incident_of, stop_at
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.work import Obstacle
 from raftlog.pipelines.tables.changes.captured import has_whole_snapshot
+from raftlog.pipelines.tables.formats.types import JSON
 from raftlog.pipelines.tables.sql.captured.queries import OtherAnswer
 
 from .lookups import Lookups
@@ -176,14 +179,15 @@ class View:
         offsets = self._committed.get(self._query.topic, starts)
         position = Position((self._stored or first).facts, offsets, others=others)
         # A field with only nulls so far is a string here, but the target must not declare that.
-        untyped = [
-            name.lower()
+        guessed = frozenset(
+            (name.lower(), kind)
             for table in self._lookups.tables
             for name in table.schema.names
             if not table.definition and table.content.rows.has_only_nulls(name)
-        ]
+            for kind in (pa.string(), JSON)
+        )
         facts = self._output.prepare(
-            self._source.topic, position, is_text=False, untyped=untyped
+            self._source.topic, position, is_text=False, guessed=guessed
         ).facts
         self._position = position._replace(facts=facts)
         for problem in self._gaps:

@@ -1,8 +1,13 @@
 """Finds the types that hold both the earlier records of a source and some new ones.
 
 The one rule of formats/rule.py decides, and the stored types stand for the earlier values. If an
-earlier value needs more digits, reading its window again adds them. A field that the query computes
-with keeps its numbers: a word there fails the computation, and its record is set aside.
+earlier value needs more digits, reading its window again adds them. Rows that are written can't be
+decoded again, so there are two additions:
+
+- A field that the query only copies becomes JSON as soon as its type would change a value. The
+  target then has the original values, and its readers apply the rule.
+- A field that the query computes with keeps its numbers. A word there fails the computation, and
+  its record is set aside.
 """
 
 from __future__ import annotations
@@ -31,6 +36,7 @@ from raftlog.pipelines.tables.formats.rule import (
     AMONG_NUMBERS,
     Change,
     Field,
+    changes_forms,
     decide,
     number_type,
     type_for,
@@ -55,7 +61,7 @@ from raftlog.pipelines.tables.sampling import Survey
 from raftlog.pipelines.tables.text_numbers import is_traced
 
 from .options import Options
-from .source_types import Form, SourceTypes, undecided_in
+from .source_types import Form, SourceTypes, typed_in, undecided_in
 from .uses import Uses
 
 WHOLE_DECIMAL: Final = pa.decimal128(DECIMAL_DIGITS_MAX, 0)
@@ -108,6 +114,8 @@ class Widening:
         for place, summary in survey.traced(self.types.fields).items():
             if type_at(known, place) == UNKNOWN:
                 self._trace(place, summary)
+        typed = self.types.typed | typed_in(self.types.fields, survey)
+        self.types = self.types._replace(typed=typed)
         self._add_values(survey.summary)
 
         # Small values of a wider schema fit the old type, but a product of them could overflow.
@@ -160,28 +168,25 @@ class Widening:
             if change.old != UNKNOWN:
                 self._widen(change, summary.at(change.place))
         for place, kind in simple_types(self.types.fields):
-            is_mixed = kind != JSON and summary.at(place).is_mixed
-            if is_mixed and not self._uses.needs_type(self.types.fields, place):
-                self._make_json(place)  # A field that is only passed on keeps its forms.
+            if self._is_copied(place) and changes_forms(kind, summary.at(place)):
+                self._try_type(place, JSON)
+
+    def _is_copied(self, place: Place) -> bool:
+        return self._uses.copies(place) and not self.types.forms["value"].has_schemas
 
     def _widen(self, change: Change, summary: Summary) -> None:
         place, old, new = change
         name = name_in_query(place)
-        is_key = place[-1] in self._options.key and not self._options.window_ms
+        is_key = self._uses.is_key(place)
+        is_operand = name in self._by_name.operands or self._by_name.has_unnamed
+        is_computed = is_number(old) and is_operand and self._by_name.may_compare(name)
         if is_key and types.is_integer(old) and new != WHOLE_DECIMAL:
-            return  # One stray value must not turn the key 7 into 7.0 from then on.
-        if is_number(new):
-            self._try_type(place, new)
-        elif not self._uses.needs_type(self.types.fields, place):
-            self._make_json(place)
-        elif old == pa.string():
-            self._try_type(place, MIXED)  # It also holds objects as text.
-        elif name not in self._by_name.operands and not self._by_name.has_unnamed:
-            # It is passed on, and perhaps sorted. The target's numbers must not become strings.
-            if self._make_json(place) and self._by_name.may_compare(name):
-                self._trace(place, summary)
-        elif not (is_number(old) and self._by_name.may_compare(name)):
-            if self._try_type(place, new) and is_traced(place, new, summary, self._by_name):
+            new = JSON  # One stray value must not turn the key 7 into 7.0 from then on.
+        elif old == pa.string() and self._uses.needs_type(self.types.fields, place):
+            new = MIXED  # It also holds objects as text.
+        if is_number(new) or is_key or not is_computed:
+            is_used = self._try_type(place, new) and not self._uses.copies(place)
+            if is_used and is_traced(place, new, summary, self._by_name):
                 self._trace(place, summary)
         elif (numbers := number_type(summary)) is not None:
             self._try_type(place, numbers)  # Only the words fail.
@@ -193,11 +198,6 @@ class Widening:
                 f"choose one, as with {self._options.with_new(option)}"
             )
 
-    def _make_json(self, place: Place) -> bool:
-        if is_changed := self._try_type(place, JSON):
-            self.types = self.types._replace(mixed=self.types.mixed | {place})
-        return is_changed
-
     def _trace(self, place: Place, summary: Summary) -> None:
         self.types = self.types._replace(summaries={**(self.types.summaries or {}), place: summary})
 
@@ -207,7 +207,7 @@ class Widening:
         for place, needed in {each.place: each.needed for each in misfits}.items():
             current = type_at(self.types.fields, place)
             if not self._uses.needs_type(self.types.fields, place) and needed == MIXED:
-                self._make_json(place)
+                self._try_type(place, JSON)
             elif current != UNKNOWN and (is_number(needed) or not is_number(current)):
                 self._try_type(place, needed)
 

@@ -320,7 +320,7 @@ class ChangeParser:
     def _read_typed(self, change: Change, data: bytes, types_header: bytes) -> None:
         """Read a row whose header names its types. It is no envelope, whatever its fields are."""
         row = None
-        if types_in(types_header) is not NO_FIELDS:
+        if not types_header or types_in(types_header) is not NO_FIELDS:
             with suppress(ValueError):
                 row = ANY_JSON.decode(data)
         if type(row) is not dict:
@@ -423,7 +423,7 @@ class ChangeParser:
         guessed = set(encodings) if classes else set(names) - set(encodings)
         encodings |= {name: Encoding(TEXT) for name in guessed - set(encodings)}
         named = {field.name: encoding_of_type(field.type) for field in types_in(types_header)}
-        encodings = named | {name: each for name, each in encodings.items() if name not in named}
+        encodings |= named
         guessed -= named.keys()
 
         kinds = {name: each.kind for name, each in encodings.items()}

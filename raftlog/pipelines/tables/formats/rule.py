@@ -32,6 +32,7 @@ from .summary import (
 from .types import (
     DECIMAL_DIGITS_MAX,
     JSON,
+    MIXED,
     UNKNOWN,
     Type,
     common_type,
@@ -77,6 +78,12 @@ class Change(NamedTuple):
     old: Type
     new: Type
 
+    @property
+    def takes_words(self) -> bool:
+        """True if the field becomes JSON, or its numbers or booleans become text."""
+        is_simple = is_number(self.old) or self.old == pa.bool_()
+        return bool(self.new == JSON or (is_simple and self.new == pa.string()))
+
 
 class Decision(NamedTuple):
     """Stop if something is `refused`. Else decode again if something is `widened`, or keep."""
@@ -109,6 +116,14 @@ def decide(
 def type_for(summary: Summary) -> Type:
     """Return the type of a new field without a schema."""
     return decide(Field(), summary).field.type
+
+
+def changes_forms(kind: Type, summary: Summary) -> bool:
+    """True if a column of this type has some of these values in another form, or as null."""
+    if kind in (pa.string(), MIXED):
+        return not summary.forms <= STRINGS
+    is_simple = is_number(kind) or kind == pa.bool_()
+    return is_simple and bool(summary.forms & STRINGS - {Form.NOT_FINITE})
 
 
 def with_shapes(summary: Summary, is_needed: Callable[[Place], bool], place: Place = ()) -> Summary:

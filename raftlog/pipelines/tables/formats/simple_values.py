@@ -105,6 +105,8 @@ def instance_of(wanted: type, name: str, value: Any) -> Any:
 
 
 def as_json(value: Any) -> bytes:
+    if type(value) is Raw and (name := bytes(value).decode()) in NOT_FINITE_NAMES:
+        value = name  # As `write` sends the numbers that JSON lacks.
     try:
         return exact_json.dumps(value)
     except ValueError, RecursionError:

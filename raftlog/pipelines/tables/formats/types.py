@@ -149,6 +149,11 @@ def stored(kind: Type) -> Type:
     return pa.string() if kind in (JSON, MIXED) else kind
 
 
+def unmixed(kind: Type) -> Type:
+    """Return the type that a column has for a simple type."""
+    return pa.string() if kind == MIXED else kind
+
+
 def width_of(kind: Type) -> int:
     """Return the number of cells that a value takes even if it is null.
 

@@ -34,6 +34,7 @@ from raftlog.clients.records.text.input import lines_from, opened
 from raftlog.clients.records.text.input_formats import CSV_NAME
 
 from ..columns import distinct
+from ..formats.misfits import name_of
 from ..formats.rule import number_type
 from ..formats.simple_values import PLAIN_NUMBER, SAFE_DIGITS
 from ..formats.summary import NOTHING, Summary
@@ -52,7 +53,7 @@ from .files import (
     filename_option,
     struct_of,
 )
-from .nested import with_replaced
+from .nested import values_at, with_replaced
 from .text import quoted_name, quoted_string
 
 CSV_FUNCTIONS: Final = ("read_csv", "read_csv_auto")
@@ -340,8 +341,6 @@ def text_column(
         select
             bool_or(regexp_matches(cell, '{CODE}')),
             bool_and(is_odd or regexp_full_match(cell, ' *[+-]?[0-9]+ *')),
-            bool_and(is_odd or try_cast(cell as bigint) is not null),
-            bool_and(is_odd or try_cast(cell as hugeint) is not null),
             bool_or(
                 is_odd
                 and regexp_matches(cell, '[\\pL\\pN]')
@@ -365,8 +364,6 @@ def text_column(
     (
         has_codes,
         is_whole,
-        is_bigint,
-        is_hugeint,
         has_other_text,
         odd_number,
         has_only_gaps,
@@ -382,10 +379,8 @@ def text_column(
             f"which would be compared as text; {fix}; {name}::varchar keeps the text"
         )
         return TextColumn(TracedType("varchar", refusal=refusal), is_parsed="translate" in words)
+    seen = summary_of_texts(values_at(database.sql(rows), (column,)))
     if has_codes or has_other_text:  # `12a` or `XL` is a value, and not a word for a missing one.
-        seen = NOTHING
-        for batch in database.sql(f"select {name} from ({rows})").to_arrow_reader(CELLS_AT_ONCE):
-            seen |= news_in(batch[0], seen)
         return TextColumn(TextNumber.in_file(file.name, (column,), seen, is_json=False))
     warnings = []
     if odd_count:
@@ -394,16 +389,14 @@ def text_column(
             f"The first is row {first_row}, with {quoted(first_cell)}; "
             f"{name}::varchar keeps the text"
         )
-    if is_whole and is_hugeint:
-        return TextColumn(
-            TracedType("bigint" if is_bigint else "hugeint"), warnings, has_only_gaps=has_only_gaps
-        )
-    if is_whole:
+    kind = number_type(seen if is_whole else seen | Summary.of_type(pa.float64()))  # As for `inf`.
+    if kind is None:
         warnings.append(
             f"{file.name}: {column} has more than 38 digits, so it is a double, which keeps 15; "
             f"{name}::varchar keeps all"
         )
-    return TextColumn(TracedType("double"), warnings, has_only_gaps=has_only_gaps)
+    traced = TracedType("bigint" if kind == pa.int64() else name_of(kind or pa.float64()))
+    return TextColumn(traced, warnings, has_only_gaps=has_only_gaps)
 
 
 def _is_missing(cell: str) -> bool:
@@ -519,18 +512,18 @@ def _decimals(
     doubles = columns & set(columns_of_type(database.sql(with_types({})), "DOUBLE"))
     found = {}
     for column in sorted(doubles):
-        kind = number_type(_summary_of(database, with_types({column: "varchar"}), column))
+        texts = database.sql(with_types({column: "varchar"}))
+        kind = number_type(summary_of_texts(values_at(texts, (column,))))
         if kind is not None and pa.types.is_decimal(kind):
-            found[column] = f"decimal({kind.precision},{kind.scale})"
+            found[column] = name_of(kind)
     return found
 
 
-def _summary_of(database: Any, rows: str, column: str) -> Summary:
-    """Summarise the cells of a column of text."""
+def summary_of_texts(values: Any) -> Summary:
+    """Summarise a relation with one column of text."""
     seen = NOTHING
-    cells = database.sql(f"select {quoted_name(column)} from ({rows})")
-    for batch in cells.to_arrow_reader(CELLS_AT_ONCE):
-        seen |= Summary.of(batch[0].unique().to_pylist())
+    for batch in values.to_arrow_reader(CELLS_AT_ONCE):
+        seen |= news_in(batch[0], seen)
     return seen
 
 

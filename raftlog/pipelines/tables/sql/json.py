@@ -22,20 +22,22 @@ from raftlog.clients.records.text.input import opened
 from raftlog.clients.records.text.input_formats import JSON_NAME
 
 from ..decoding import decoded_values
+from ..formats.misfits import name_of
 from ..formats.rule import type_for
-from ..formats.summary import NOTHING, NUMBERS, STRINGS, Summary
-from ..query_uses import ColumnUses, TableUses
+from ..formats.simple_values import DOUBLE_WHOLE_MAX, SAFE_DIGITS
+from ..formats.summary import NOTHING, NUMBERS, SPELLING_NUMBERS, STRINGS, Summary
+from ..formats.types import JSON, is_number
+from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..text_numbers import TextNumber
-from .csv import CELLS_AT_ONCE, FileView, TextColumn
+from .csv import CELLS_AT_ONCE, FileView, TextColumn, summary_of_texts
 from .dates import DAY, Dates, dates_of
 from .doubts import Doubt
 from .files import FileReference, filename_option, struct_of
 from .nested import fields_of, types_of, values_at, with_replaced
-from .text import quoted_string
+from .text import quoted_name, quoted_string
 
 JSON_FUNCTIONS: Final = ("read_json", "read_json_auto")
 MAP_OF_DATES: Final = re.compile(r"MAP\(.* (DATE|TIMESTAMP)\b")
-DOUBLE_DIGITS: Final = 15  # A double keeps every number of this length.
 
 
 def json_views(
@@ -73,26 +75,42 @@ def json_views(
         else:
             continue
         rows = database.sql(source)
-        texts = {}
-        spellings = {}
+        own_uses = uses.of_table(file.text)
+        texts: dict[Place, TextColumn] = {}
+        conversions: dict[Place, str] = {}
         for place, kind in fields_of(rows):
-            summary = _summary_of(values_at(rows, place)) if kind == "JSON" else NOTHING
-            is_text = bool(is_json) and type_for(summary) == pa.string()
-            if is_text:
-                spellings[place] = "json_extract_string(_0, '$')"
-            if not (summary.forms & NUMBERS or (is_json and summary.forms & STRINGS)):
-                continue
-            traced = TextNumber.in_file(file.name, place, summary, is_json=not is_text)
-            texts[place] = _column_of(values_at(rows, place), traced, file.name, place)
-            if not is_text:
-                is_short = f"length(_0) <= {DOUBLE_DIGITS} and json_type(_0) <> 'VARCHAR'"
-                spellings[place] = (
-                    f"coalesce(if({is_short}, to_json({traced.as_number}), null), _0)"
-                )
+            values = values_at(rows, place)
+            if kind == "JSON":
+                text, conversion = _json_field(values, file.name, place, is_guessed=bool(is_json))
+                texts |= {place: text} if text else {}
+                conversions |= {place: conversion} if conversion else {}
+            elif kind == "VARCHAR" and is_json and own_uses.may_compare(name_in_query(place)):
+                summary = summary_of_texts(values)
+                if summary.forms & SPELLING_NUMBERS:
+                    traced = TextNumber.in_file(file.name, place, summary, is_json=False)
+                    texts[place] = _column_of(values, traced, file.name, place)
         if texts or is_json:
-            query = with_replaced(source, spellings)
+            query = with_replaced(source, conversions)
             view = FileView(file.text, schema, file.alias, rows.columns, texts, query, doubts)
-            yield view.with_gaps_as_null(uses.of_table(file.text))
+            yield view.with_gaps_as_null(own_uses)
+
+
+def _json_field(
+    values: Any, file: str, place: Place, *, is_guessed: bool
+) -> tuple[TextColumn | None, str | None]:
+    """Return how a query computes with a field of JSON, and the SQL that gives it its type."""
+    summary = _summary_of(values)
+    needed = type_for(summary) if is_guessed else JSON
+    if is_number(needed) and summary.forms <= NUMBERS:
+        return None, f"_0::varchar::{name_of(needed)}"
+    is_text = needed == pa.string()
+    traced = TextNumber.in_file(file, place, summary, is_json=not is_text)
+    is_traced = summary.forms & NUMBERS or (is_guessed and summary.forms & STRINGS)
+    column = _column_of(values, traced, file, place) if is_traced else None
+    if is_text or not is_traced:
+        return column, "json_extract_string(_0, '$')" if is_text else None
+    is_short = f"length(_0) <= {SAFE_DIGITS} and json_type(_0) <> 'VARCHAR'"
+    return column, f"coalesce(if({is_short}, to_json({traced.as_number}), null), _0)"
 
 
 def _in_utf_8(file: FileReference, copy: Path) -> Path:
@@ -152,7 +170,21 @@ def _read_json(
         doubts = dates_of(database, file, with_types(found | maps), with_types, words, uses).doubts
         dates = [place for place, kind in kinds.items() if re.search("DATE|TIMESTAMP", kind)]
         return Dates(guessed, doubts + [Doubt(place, problem, is_refusal=False) for place in dates])
+    found = _with_json_for_large(database, with_types(found))
     return dates_of(database, file, with_types(found), with_types, words, uses)
+
+
+def _with_json_for_large(database: Any, query: str) -> dict[str, str]:
+    """Return the types of a query's columns, with JSON wherever a double may round an integer."""
+    rows = database.sql(query)
+    doubles = [place for place, kind in fields_of(rows) if kind == "DOUBLE"]
+    if not doubles:
+        return types_of(rows)
+    are_large = with_replaced(query, dict.fromkeys(doubles, f"abs(_0) >= {DOUBLE_WHOLE_MAX}"))
+    columns = ", ".join({quoted_name(place[0]) for place in doubles})
+    marks = database.from_arrow(database.sql(are_large).project(columns).to_arrow_table())
+    large = [at for at in doubles if values_at(marks, at).filter("_0").limit(1).fetchall()]
+    return types_of(database.sql(with_replaced(query, dict.fromkeys(large, "null::json"))))
 
 
 def _objects_in(rows: Any) -> set[Place]:

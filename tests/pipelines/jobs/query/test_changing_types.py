@@ -112,11 +112,11 @@ def test_a_star_keeps_a_number_and_a_word_of_one_step(pipeline: Pipeline) -> Non
 
 
 def test_the_readers_of_a_target_get_a_late_word(pipeline: Pipeline) -> None:
-    for code in (49, "DE"):
+    for code in (49, "NA", "DE"):
         pipeline.send(at(0, code=code))
         pipeline.run("select * from {topic}")
     codes = raftlog.read(pipeline.target, timeout_s=30).read_all()["code"]
-    assert sorted(codes.to_pylist()) == ['"DE"', "49"]
+    assert sorted(codes.to_pylist()) == ["49", "DE", "NA"]
 
 
 def test_a_fraction_keeps_an_earlier_long_exact(pipeline: Pipeline) -> None:
@@ -266,11 +266,3 @@ def test_a_column_that_old_events_lack_is_not_gone_until_it_is_dropped(pipeline:
     pipeline.run(query)
     pipeline.send(event(3, "other"))
     assert "the query uses after.amount" in pipeline.run(query, status=1)
-
-
-def test_a_stray_fraction_changes_no_key(pipeline: Pipeline) -> None:
-    pipeline.send(at(0, id=7))
-    pipeline.run(ALL, "--key", "id")
-    pipeline.send(at(0, id=7.5), at(0, id=7))
-    pipeline.run(ALL, "--key", "id", status=1)
-    assert [each.key() for each in pipeline.read()] == [b"7", b"7"]

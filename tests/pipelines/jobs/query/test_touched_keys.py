@@ -35,7 +35,7 @@ class Bench:
             self.query.use_table(name, rows, COLUMNS, {})
         self.query.bind(COLUMNS)
         self.touched = TouchedKeys(self.query, key)
-        self.encode = RowRecords(key, is_text=False, untyped=(), warn=print).of_view
+        self.encode = RowRecords(key, is_text=False, guessed=frozenset(), warn=print).of_view
         self.written = ViewRows(self.query.database, self.encode, print)
         self.written.recall([], partition_count=1)
         self.target: dict[bytes, bytes | None] = {}

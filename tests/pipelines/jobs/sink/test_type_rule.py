@@ -123,14 +123,16 @@ def test_a_row_with_a_placeholder_keeps_its_words_and_its_earlier_value():
 
 
 @both_kinds
-def test_a_column_follows_a_header_that_names_json(upserts):
-    """A continuous query writes such headers when it meets a word among numbers."""
+@pytest.mark.parametrize(("later", "word"), [(b"json", '"DE"'), (b"string", "DE")])
+def test_a_column_follows_a_header_that_names_json_or_text(upserts, later, word):
+    """A continuous query or a view writes such headers when it meets a word among numbers."""
     topic = MemoryTopic()
     store = MemoryStore()
-    for value, kind in (49, b"long"), ("DE", b"json"):
+    for value, kind in (49, b"long"), ("DE", later):
         topic.send({"v": value}, headers={"raftlog.types": b"v=" + kind})
         topic.sink(store, upserts=upserts)
-    assert store.column() == filled(topic, upserts=upserts).column() == ["49", '"DE"']
+    assert store.column() == filled(topic, upserts=upserts).column() == ["49", word]
+    assert topic.read()["v"].to_pylist() == ["49", word]
 
 
 @pytest.mark.parametrize("table", ["partitioned", "old", "old with upserts"])

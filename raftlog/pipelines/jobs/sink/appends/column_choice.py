@@ -26,7 +26,6 @@ from raftlog.pipelines.tables.formats.places import simple_types, type_at, value
 from raftlog.pipelines.tables.formats.rule import Change, Source
 from raftlog.pipelines.tables.formats.summary import Summary
 from raftlog.pipelines.tables.formats.types import (
-    JSON,
     NESTED_FIELDS_MAX,
     UNKNOWN,
     VALUE,
@@ -206,8 +205,8 @@ class ColumnChoice:
         if any(each.column == self._column_of(change.place) for each in partition_by):
             return False
         is_wider_number = change.place in scanned and is_number(change.new)
-        becomes_json = change.new == JSON and self._reader.layout.keeps_bytes
-        return is_wider_number or becomes_json or self._has_summary(change.place)
+        takes_words = change.takes_words and self._reader.layout.keeps_bytes
+        return is_wider_number or takes_words or self._has_summary(change.place)
 
     def _has_summary(self, place: Place) -> bool:
         layout = self._reader.layout

@@ -124,8 +124,8 @@ class Fields(NamedTuple):
 
         def may_change(change: Change) -> bool:
             is_open = self.is_guessed(change.place, field) or change.place in stored
-            # The header of a query's results names JSON if the type that it guessed was wrong.
-            if change.new == JSON and not (self.has_schemas or survey.has_schemas):
+            # The header of a query's results names JSON or text if its first guess was wrong.
+            if change.takes_words and not (self.has_schemas or survey.has_schemas):
                 is_open = not self._has_declared_part(change.place)
             return change.old == UNKNOWN or (is_open and allows(change))
 
