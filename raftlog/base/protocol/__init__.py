@@ -22,6 +22,7 @@ API messages
 
 Record batches
     batches.py            reads, validates and writes batches
+    aborts.py             tells which fetched batches are markers, or were aborted
     partial_batches.py    compacts batches without decoding whole records
     record_keys.py        the loops of compaction: reads keys, and copies records
     record_scan.py        validates the records of a produced batch

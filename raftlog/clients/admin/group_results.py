@@ -57,6 +57,8 @@ class GroupPartition:
     `committed` is the offset at which the group continues. For a share group, it is the first
     record that the group has not finished. Without it, `lag` depends on where the group will start,
     and `lag_max` counts all records. Only a share group has several `members` here.
+
+    `lag` counts offsets. It is 0 if only transaction markers and aborted records are left.
     """
 
     topic: str

@@ -302,7 +302,7 @@ def readings_of(
 def _past_last_markers(
     brokers: Brokers, committed: Mapping[_GroupPartition, int], ends: Mapping[TopicPartition, int]
 ) -> dict[_GroupPartition, int]:
-    """Move each offset to the end of its partition if only transaction markers are left."""
+    """Move each offset to its partition's end if only markers and aborted records remain."""
     positions = ((name, offset) for (_, name), offset in committed.items())
     finished = before_last_markers(brokers, positions, ends)
     return {

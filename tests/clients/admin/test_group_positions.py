@@ -66,6 +66,30 @@ def test_markers_alone_are_no_lag(cluster: Cluster, admin: Admin) -> None:
     assert lags() == [5, 4, 3, 2, 1]
 
 
+@pytest.mark.parametrize(("count", "size_bytes"), [(50, 1), (3, 20_000), (3000, 1000)])
+def test_aborted_records_alone_are_no_lag(
+    cluster: Cluster, admin: Admin, count: int, size_bytes: int
+) -> None:
+    topic = f"aborted-{count}"
+    admin.create_topic(topic, partitions=1)
+    admin.produce(topic, ["x"])
+    producer = Producer({"bootstrap.servers": cluster.bootstrap_servers, "transactional.id": topic})
+    producer.init_transactions(WAIT_S)
+    producer.begin_transaction()
+    for _ in range(count):
+        producer.produce(topic, bytes(size_bytes))
+    producer.flush(WAIT_S)
+    producer.abort_transaction(WAIT_S)
+    eventually(lambda: admin.describe_offsets(topic)[topic, 0].end_offset == count + 2)
+    names = [f"{topic}-at-{offset}" for offset in range(3)]
+    for offset, name in enumerate(names):
+        admin.reset_offsets(name, to=offset, partitions=topic)
+
+    assert [group.lag for group in admin.list_groups() if group.name in names] == [count + 2, 0, 0]
+    admin.produce(topic, ["x"])
+    assert admin.describe_group(names[1]).lag == count + 2
+
+
 def test_a_shift_leaves_a_partition_without_an_offset_alone(cluster: Cluster, admin: Admin) -> None:
     with pytest.raises(NotFound, match="no offset to shift in t:0,1,2"):
         admin.reset_offsets("shifted", shift_by=-2, partitions="t")

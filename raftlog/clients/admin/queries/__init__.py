@@ -6,7 +6,7 @@ topics.py, offsets.py, configs.py, records.py    topics and their contents
 positions.py                                     the log ends of all replicas
 log_reports.py                                   the segments of replicas, and when records arrived
 fetch.py                                         one Fetch to each leader, for all tools
-markers.py                                       the transaction markers at a partition's end
+markers.py                                       markers and aborted records at a partition's end
 groups.py, shares.py, transactions.py            groups, share groups and transactions
 cluster.py, quorum.py, features.py, log_dirs.py  brokers and controllers
 history.py                                       the events of the metadata log

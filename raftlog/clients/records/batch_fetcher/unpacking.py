@@ -13,14 +13,13 @@ from typing import Final, NamedTuple
 from raftlog.base import compiled
 from raftlog.base.errors import CorruptMessage, MessageTooLarge, RaftlogError
 from raftlog.base.ids import NO_LEADER_EPOCH, TopicPartition
+from raftlog.base.protocol.aborts import Aborts
 from raftlog.base.protocol.batches import (
     COMPRESSION_MASK,
-    CONTROL,
     HEADER_BYTES,
     LOG_APPEND_TIME,
     MAGIC,
     MAGIC_POSITION,
-    TRANSACTIONAL,
     BatchHeader,
     parse_header,
     verify,
@@ -120,25 +119,6 @@ class CommittedBatches(NamedTuple):
     size_bytes: int
 
 
-class _Aborts:
-    """Follows the aborted transactions through the batches of a response."""
-
-    def __init__(self, aborted: Sequence[tuple[int, int]]) -> None:
-        self._later = sorted(aborted, reverse=True)  # The next one to begin is at the end.
-        self._producers: set[int] = set()  # Those that are within an aborted transaction.
-
-    def is_hidden(self, header: BatchHeader) -> bool:
-        """True for a marker and for an aborted batch. Call this for each batch, in their order."""
-        later = self._later
-        while later and later[-1][0] < header.end_offset:
-            _, producer_id = later.pop()
-            self._producers.add(producer_id)
-        if header.attributes & CONTROL:  # The marker ends the producer's transaction.
-            self._producers.discard(header.producer_id)
-            return True
-        return bool(header.attributes & TRANSACTIONAL) and header.producer_id in self._producers
-
-
 def _compacted_offset(header: BatchHeader, next_offset: int) -> int:
     """Return the last offset that may be gone from `next_offset` to the batch's end, or -1."""
     # A marker without a producer is what raftlog sends in place of empty batches.
@@ -211,7 +191,7 @@ class Batches:
         batches before it are returned, and fetching from there raises.
         """
         data = memoryview(self._data)
-        aborts = _Aborts(self._aborted)
+        aborts = Aborts(self._aborted)
         batches: list[tuple[BatchHeader, bytes | memoryview]] = []
         next_offset = self.offset
         compacted_offset = -1
@@ -276,7 +256,7 @@ class Batches:
         data = self._data
         position = 0
         size_bytes = self._order.size_bytes
-        aborts = _Aborts(self._aborted)
+        aborts = Aborts(self._aborted)
         while position < size_bytes:
             start = position
             if data[start + MAGIC_POSITION] < MAGIC:
