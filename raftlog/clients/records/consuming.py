@@ -27,7 +27,7 @@ from raftlog.clients.connection.errors import InvalidArgument
 
 from .joining import COMMAND_CLIENT_ID, Joining, check_group
 from .librdkafka_producer.ignored_properties import warn_for_reader
-from .reading_notes import ReadingNotes
+from .reading_notes import ReadingNotes, start_notes
 from .record_reader.field_names import FieldNames
 from .record_reader.filters import compile_filter
 from .record_reader.ranges import Range, Wanted, find_range
@@ -260,6 +260,10 @@ class Consumption:
             )
             check_group(brokers, joining, options.behavior.spell)
         self._range = self._find_range(brokers)
+        # The lowest and the highest offset stand for the start and the end.
+        if options.offset is not None and 0 < options.offset < OFFSET_MAX:
+            for text in start_notes(options.offset, self._range.starts, follows=options.follow):
+                warn(text)
         self.session = brokers.live_session()
 
     def _find_partitions(

@@ -1,11 +1,12 @@
-"""Says why `consume` may show fewer records than its user expects.
+"""Says why a reader may show fewer records than its user expects.
 
-The causes are a condition for a field that no record has, and an open transaction.
+The causes are a condition for a field that no record has, an open transaction, and a start at an
+offset that a partition does not have.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from raftlog.base.ids import TopicPartition
@@ -75,12 +76,37 @@ class ReadingNotes:
     def _note_transactions(self, hidden: Mapping[TopicPartition, int]) -> None:
         if not hidden:
             return
-        key = min(hidden)
-        others = f", and in {counted(len(hidden) - 1, 'more partition')}" if len(hidden) > 1 else ""
         option = (
             "--isolation read-uncommitted" if self._spell is as_option else "read_committed=False"
         )
-        self._on_transaction(
-            f"an open transaction hides the records of {key} from offset {hidden[key]} on{others}; "
-            f"`raftlog transactions list` shows it, and {option} reads past it"
+        self._on_transaction(f"{transaction_note(hidden)}, and {option} reads past it")
+
+
+def transaction_note(hidden: Mapping[TopicPartition, int]) -> str:
+    """Return the note of any reader that ends at these offsets, before an open transaction."""
+    key = min(hidden)
+    return (
+        f"an open transaction hides the records of {key} from offset {hidden[key]} on"
+        f"{_and_others(len(hidden) - 1)}; `raftlog transactions list` shows it"
+    )
+
+
+def start_notes(
+    offset: int, starts: Mapping[TopicPartition, int], *, follows: bool
+) -> Iterator[str]:
+    """Yield a note if a reader that was asked for `offset` begins elsewhere, at `starts`."""
+    if later := [key for key in sorted(starts) if starts[key] > offset]:
+        yield (
+            f"offset {offset} was deleted in {later[0]}"
+            f"{_and_others(len(later) - 1)}; beginning at the start, offset {starts[later[0]]}"
         )
+    # Without following, the reader gets no record from before the offset.
+    if follows and (earlier := [key for key in sorted(starts) if starts[key] < offset]):
+        yield (
+            f"offset {offset} is beyond the end in {earlier[0]}{_and_others(len(earlier) - 1)}; "
+            f"beginning at the end, offset {starts[earlier[0]]}"
+        )
+
+
+def _and_others(count: int) -> str:
+    return f", and in {counted(count, 'more partition')}" if count else ""

@@ -358,6 +358,31 @@ def test_a_group_with_an_offset_beyond_the_end_starts_again_with_a_warning(
     assert values(admin.consume("beyond", group="beyond")) == [b"f"]
 
 
+@pytest.mark.parametrize(("name", "offset"), [("deleted", 1), ("ahead", 100)])
+def test_a_group_that_follows_skips_no_record_after_a_reset(
+    cluster: Cluster, admin: Admin, name: str, offset: int
+) -> None:
+    shared(cluster, admin, name)
+    commit(cluster, name, offset, -1)
+    admin.delete_records(name, before_offset=3)
+    following = Reader(
+        Session(cluster.bootstrap_servers), [name], events=Events(), group=name, earliest=False
+    )
+    with closing(following), closing(following.records(Selection(follow=True))) as records:
+        following.subscribe()
+        with pytest.warns(RuntimeWarning, match="continuing at the start"):
+            assert [next(records).offset for _ in range(2)] == [3, 4]
+
+
+def test_a_start_at_another_offset_causes_a_warning(cluster: Cluster, admin: Admin) -> None:
+    shared(cluster, admin, "moved")
+    admin.delete_records("moved", before_offset=3)
+    with pytest.warns(RuntimeWarning, match="offset 1 was deleted in moved-0; .* offset 3"):
+        assert len(values(admin.consume("moved", offset=1))) == 2
+    with pytest.warns(RuntimeWarning, match="offset 9 is beyond the end in moved-0; .* offset 5"):
+        admin.consume("moved", offset=9, follow=True).close()
+
+
 def test_a_group_that_follows_continues_where_its_log_was_cut(
     cluster: Cluster, admin: Admin
 ) -> None:

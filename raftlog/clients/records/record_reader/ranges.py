@@ -90,9 +90,19 @@ def _hidden_from_group(
     brokers: Brokers, partitions: Sequence[TopicPartition]
 ) -> dict[TopicPartition, int]:
     """Errors are left to the member, which waits for its leaders and explains a refusal."""
+    return _hidden(_after_transactions(brokers, _known_edges(brokers, partitions)))
+
+
+def still_hidden(brokers: Brokers, ends: Mapping[TopicPartition, int]) -> dict[TopicPartition, int]:
+    """Return those of a reader's ends at which a transaction is still open. Raises ClientError."""
+    return dict(_hidden(_known_edges(brokers, list(ends))).items() & ends.items())
+
+
+def _known_edges(
+    brokers: Brokers, partitions: Sequence[TopicPartition]
+) -> dict[TopicPartition, Edges]:
     found = edges_of(brokers, partitions, retry_s=VIEW_RETRY_S)
-    edges = {key: each for key, each in found.items() if isinstance(each, Edges)}
-    return _hidden(_after_transactions(brokers, edges))
+    return {key: each for key, each in found.items() if isinstance(each, Edges)}
 
 
 def _after_transactions(

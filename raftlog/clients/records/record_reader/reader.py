@@ -222,7 +222,7 @@ class Reader:
         self._unstarted: set[TopicPartition] = set()
         # Where a group without a commit has begun, and the id that the topic had then.
         self._first_ends: dict[TopicPartition, tuple[int, TopicId]] = {}
-        # Where a group starts without a valid offset.
+        # Where a group starts without a commit.
         self._reset = EARLIEST if earliest else LATEST
         self._fetcher = Fetcher(
             session,
@@ -651,16 +651,19 @@ class Reader:
         self._fetcher.seek(key, EARLIEST)
 
     def _reset_group_offset(self, member: Membership, lost: Lost) -> None:
-        """Warn that the group's offset is not in the partition, and continue at a valid one."""
+        """Warn that the group's offset is not in the partition, and continue at a valid one.
+
+        That is never the end, where a new group may begin: the group has not read what is left.
+        """
         if lost.end is not None:
             offset = lost.end
         elif lost.suspected_end is not None and self._reset == LATEST:
             # The committed epoch may be wrong, so it is used only if a reset would skip more.
             offset = lost.suspected_end
         else:
-            offset = self._reset
+            offset = EARLIEST
 
-        where = {EARLIEST: "the start", LATEST: "the end"}.get(offset, f"offset {offset}")
+        where = "the start" if offset == EARLIEST else f"offset {offset}"
         more = ""
         if offset >= 0 and lost.suspected_end == EARLIEST:
             more = ". Earlier records may have been replaced, too"
