@@ -273,7 +273,10 @@ def promote_by_force(
     try:
         if not remove_marks(target, target.leaders(mirrors)):
             notes.append(
-                "no consumer group has offsets in these topics, as far as this user can see"
+                "no consumer group has offsets in these topics, as far as this user can see. "
+                "A mirror copies them only with --groups. A consumer with auto.offset.reset=latest "
+                "skips the records that exist, so first run `raftlog groups reset-offsets GROUP "
+                "--topic TOPIC --to-earliest --execute` for each group"
             )
     except ClientError as error:  # This must not keep a site from failing over.
         notes.append(f"some groups keep the metadata '{MIRROR_MARK}': {error}")
