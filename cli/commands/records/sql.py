@@ -68,7 +68,9 @@ INTERVAL_HELP: Final = (
     "With --into: the time between commits. Fewer commits spare the disk. Default: about 0.4."
 )
 UNTIL_END_HELP: Final = "With --into or --follow: end after the records that exist now."
-LOSS_HELP: Final = "Continue although records or the query's offsets were lost."
+LOSS_HELP: Final = (
+    "Continue although records or the query's offsets were lost, or latest rows may be missing."
+)
 CHANGE_HELP: Final = (
     "Continue into the target of another query of the same source. Windows that the source still "
     "has whole are computed again, and older rows stay."
@@ -198,8 +200,12 @@ def sql(
         refuse_given(
             "needs --into or --follow",
             {"--window": window, "--key": key, "--memory": memory, "--time-zone": time_zone}
-            | {"--until-end": until_end, "--accept-loss": accept_loss},
+            | {"--until-end": until_end},
         )
+        if not (latest or latest_rows):
+            refuse_given(
+                "needs --into, --follow, --latest or --latest-rows", {"--accept-loss": accept_loss}
+            )
         return partial(
             run_once,
             session,
@@ -211,6 +217,7 @@ def sql(
             latest=latest,
             latest_rows=latest_rows,
             all_versions=all_versions,
+            accepts_loss=accept_loss,
             sample=sample,
             types=types,
             registry=registry,
@@ -262,6 +269,7 @@ def run_once(
     latest: list[str] | None,
     latest_rows: list[str] | None,
     all_versions: bool,
+    accepts_loss: bool,
     sample: int,
     types: list[str] | None,
     registry: str | None,
@@ -297,6 +305,7 @@ def run_once(
                 latest=latest or (),
                 latest_rows=latest_rows or (),
                 all_versions=all_versions,
+                accepts_loss=accepts_loss,
                 types=types or (),
                 is_one_of_several=len(statements) != 1,
                 late=late,

@@ -154,9 +154,9 @@ def save_topic(
     check_new(path)
     status = session.status()
     with raising_on_hangup(), connect(TableClient, session) as client:
-        found = client.find(topic, partitions)
-        cut = Cut(client.offsets_since(found, found.offsets, since_ms), since_ms, until_ms)
         warnings = Warnings(status)
+        (found,) = client.find_to_read([topic], warnings.warn, partitions)
+        cut = Cut(client.offsets_since(found, found.offsets, since_ms), since_ms, until_ms)
 
         def export(late: LateValues) -> None:
             table = client.open(found, warnings, registry=registry, within=cut, late=late)

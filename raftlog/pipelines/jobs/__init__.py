@@ -8,6 +8,7 @@ sink/      copies topics into Delta Lake, Iceberg or PostgreSQL
 query/     SQL that keeps running
 fields/    warns sinks and queries of a field that has stopped arriving
 verify/    compares the tables of a sink with their sources in PostgreSQL
+missed_events.py  stops sinks and queries if compaction has removed events that they need
 
 The first four work without Arrow. pipelines/job_state/kinds.py declares the kinds.
 """

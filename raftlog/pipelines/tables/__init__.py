@@ -29,7 +29,7 @@ text_numbers.py    lets a query compute with the numbers in a column of text or 
 traced_types.py    the type of those numbers, and how a query has used them
 late_values.py     reads again if a value after the sample needs another type
 versions.py        refuses a job that would append or count the versions of rows
-split_keys.py      finds keys that are in several partitions, for `latest`
+split_keys.py      the rule for the latest record of a key that is in several partitions
 
 SQL:
 sql/               runs a query with DuckDB

@@ -77,11 +77,12 @@ def read(
         partitions: The partitions to read. The default is all.
         since: Read only the records with this time or a later one.
         until: Read only the records before this time.
-        latest: Of the selected records, keep only the last one of each key in its partition,
-            unless that is a tombstone. This holds all keys in memory. With `"rows"`, the result is
-            the table that the changes of `raftlog capture` or Debezium leave, with its own columns
-            and types. This holds all rows in memory. The default is `True` for the target of a
-            query with windows or of a view, where `False` gives all versions of the rows.
+        latest: Of the selected records, keep only the last one of each key, unless that is a
+            tombstone. Among partitions, the latest timestamp counts. This holds all keys in memory.
+            With `"rows"`, the result is the table that the changes of `raftlog capture` or Debezium
+            leave, with its own columns and types. This holds all rows in memory. The default is
+            `True` for the target of a query with windows or of a view, where `False` gives all
+            versions of the rows.
         sample: About this many records decide the format. The call then checks all other records
             for their types, unless all are declared.
         types: Declares types instead: a dict such as `{"price": "decimal(12,2)"}`, a
@@ -97,7 +98,8 @@ def read(
     Raises:
         InvalidArgument: An argument is not valid.
         NotFound: The topic or a partition does not exist. The call itself raises this.
-        ClientError: The reader raises this if records are deleted before it has read them.
+        ClientError: The reader raises this if records are deleted before it has read them. With
+            `latest` and without `until`, the call raises it if rows may be missing or outdated.
     """
     since_ms = None if since is None else timestamp_of(since, "since")
     until_ms = None if until is None else timestamp_of(until, "until")
@@ -115,9 +117,7 @@ def read(
         # Import these only after `_connect` has checked that the extra is installed.
         import pyarrow
 
-        from raftlog.pipelines.job_state.results import has_versions
-
-        from .changes.captured import checked_definition
+        from .changes.completeness import checked_cut
         from .declared import wanted_in_python
         from .frame_table import as_frame
         from .frames import marked_for_pandas
@@ -127,17 +127,27 @@ def read(
         with as_client_errors(), needed_for("raftlog.read", extra="tables"):
             from .changes.latest import LatestRows  # It needs the registry's packages, too.
 
-        found = client.find(one_name(topic, "topic"), partitions)
+        (found,) = client.find_to_read([one_name(topic, "topic")], events.warn, partitions)
         offsets = client.offsets_since(found, found.offsets, since_ms)
-        if latest is None:
-            latest = has_versions(client.brokers, found.name, found.offsets, events)
-        cut = Cut(offsets, since_ms, until_ms, bool(latest))
+        cut = Cut(offsets, since_ms, until_ms)
+        needs_all_rows = bool(latest) and until_ms is None
+        way_to_accept = "give `raftlog.read` a time as `until`" if needs_all_rows else None
         wanted = wanted_in_python(types)
         table: TopicTable
         if latest == "rows":
-            table = LatestRows(client, found, cut, events, registry=registry, wanted=wanted)
+            table = LatestRows(
+                client,
+                found,
+                cut,
+                events,
+                registry=registry,
+                wanted=wanted,
+                way_to_accept=way_to_accept,
+            )
         else:
-            checked_definition(client, found, events.warn)
+            cut, _ = checked_cut(
+                client, found, cut, events, is_latest=latest, way_to_accept=way_to_accept
+            )
             table = client.open(
                 found,
                 events,
@@ -148,7 +158,8 @@ def read(
                 late=LateValues(restarts_max=0),  # The schema of a reader can't change.
             )
             table = as_frame(table)
-            cut = replace(cut, offsets=client.retained(found, offsets, events.warn))
+            if not needs_all_rows:
+                cut = replace(cut, offsets=client.retained(found, offsets, events.warn))
         warn_for_reader(client.session().properties, events.warn)
         stack.pop_all()  # From here on, the reader closes the client.
 

@@ -39,6 +39,8 @@ from raftlog.clients.records.admin import RecordAdmin
 from raftlog.clients.records.captured.definition_reader import DefinitionReader
 from raftlog.clients.records.consuming import partitions_of
 from raftlog.clients.records.identity import mirror_configs, shared_ends
+from raftlog.clients.records.reading_notes import transaction_note
+from raftlog.clients.records.record_reader import ranges
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.registry_access import (
     FROM_PROPERTIES,
@@ -103,13 +105,45 @@ class TableClient(RecordAdmin):
 
     def find(self, name: str, partitions: int | Iterable[int] | None = None) -> Topic:
         """Return a topic as it is now. Each partition ends before its first open transaction."""
-        if not PATTERN_CHARACTERS.isdisjoint(name):
-            raise InvalidArgument(f"a table is one topic, so {name!r} can't be a pattern")
         # Get the topic id before the offsets, so that the reader notices if the topic is deleted
         # and created again in between.
         topic_id, chosen, leaders = self._look_up(name, partitions)
         bounds = bounds_of(self._brokers, chosen, is_committed=True, leaders=leaders)
         return Topic(name, topic_id, {key.partition: range(*bounds[key]) for key in chosen})
+
+    def find_to_read(
+        self,
+        names: Iterable[str],
+        warn: Callable[[str], None],
+        partitions: int | Iterable[int] | None = None,
+    ) -> list[Topic]:
+        """Like `find`, for a reader that ends at these offsets.
+
+        As `consume` does, it waits briefly for an open transaction, and then warns of it.
+        """
+        found = {name: self._look_up(name, partitions) for name in names}
+        keys = [key for _, chosen, _ in found.values() for key in chosen]
+        if not keys:
+            return [Topic(name, topic_id, {}) for name, (topic_id, _, _) in found.items()]
+        wanted = ranges.Wanted(OffsetChoice(to_offset=0), is_committed=True)
+        read = ranges.find_range(self._brokers, keys, wanted)
+        if read.hidden:
+            warn(transaction_note(read.hidden))
+        return [
+            Topic(name, topic_id, {key.partition: range(*read.bounds[key]) for key in chosen})
+            for name, (topic_id, chosen, _) in found.items()
+        ]
+
+    def warn_of_hidden(self, topics: Iterable[Topic], warn: Callable[[str], None]) -> None:
+        """Warn if a job that has read these offsets has ended before an open transaction."""
+        ends = {
+            TopicPartition(topic.name, number): each.stop
+            for topic in topics
+            for number, each in topic.offsets.items()
+        }
+        with suppress(ClientError):  # The job's work is done.
+            if hidden := ranges.still_hidden(self._brokers, ends):
+                warn(transaction_note(hidden))
 
     def id_and_partition_count(self, name: str) -> tuple[TopicId, int]:
         """Return these facts of `find` without its requests for offsets."""
@@ -119,6 +153,8 @@ class TableClient(RecordAdmin):
     def _look_up(
         self, name: str, partitions: int | Iterable[int] | None
     ) -> tuple[TopicId, list[TopicPartition], Leaders]:
+        if not PATTERN_CHARACTERS.isdisjoint(name):
+            raise InvalidArgument(f"a table is one topic, so {name!r} can't be a pattern")
         metadata = self._brokers.retry(lambda: self._brokers.metadata([name]))
         described = topics_of(metadata, internal=True)
         chosen = partitions_of(self._brokers, [name], partitions, metadata)

@@ -1,83 +1,85 @@
-"""Finds keys that are in more than one partition.
+"""Decides which record of a key is its latest. Views, `sql` and `read` share this rule.
 
-Compaction and `latest` look at each partition alone, so such a key keeps an old row.
+Within a partition, the last record counts, as in compaction. A key is *split* if it has records in
+several partitions, as after partitions were added. Then the latest timestamp counts.
+
+The functions take *versions*: a table with a row for each record, in the order of each partition.
+It has the columns of VERSIONS, and may have more.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
-from itertools import chain
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
+from raftlog.clients.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
 
-class SplitKeys:
-    """Counts the keys that are in several partitions, and keeps one as an example.
+from .columns import PARTITION
 
-    It compares hashes, because a set of all keys would add half to the memory of `latest`. Hashes
-    may collide, so the count is an upper limit, and the example is confirmed with the key itself.
+VERSIONS: Final = pa.schema(
+    {
+        "key": pa.large_binary(),
+        "partition": pa.int32(),
+        "timestamp_ms": pa.int64(),
+        "is_row": pa.bool_(),  # False for a delete.
+    }
+)
+# Among equal times, a row wins over a delete, and each reader chooses the same row.
+RANK: Final = ("timestamp_ms", "is_row", "partition")
+
+
+class Latest(NamedTuple):
+    """The last rows of keys in their partitions, divided by the rule for split keys."""
+
+    current: pa.Table
+    outdated: pa.Table  # Their keys have a later record in another partition.
+
+    @property
+    def all_rows(self) -> pa.Table:
+        return pa.concat_tables([self.current, self.outdated])
+
+
+def last_in_partitions(versions: pa.Table) -> pa.Table:
+    """Return the last version of each key in each partition."""
+    return versions.filter(_is_greatest(versions, among=["partition"]))
+
+
+def latest_of(versions: pa.Table) -> Latest:
+    """Return the rows that these versions leave."""
+    last = last_in_partitions(versions)
+    is_row = last["is_row"].to_numpy()
+    is_newest = _is_greatest(last, by=RANK)
+    return Latest(last.filter(is_row & is_newest), last.filter(is_row & ~is_newest))
+
+
+def split_warning(topic: str, *, is_merged: bool = True) -> str:
+    """Return the warning for a topic with outdated rows. It has no key, so a job may report it."""
+    if not is_merged:
+        return f"{topic}: a key is in more than one partition, and has a row for each"
+    return (
+        f"{topic}: a key is in more than one partition, so its record with the latest timestamp "
+        f"counts, unless the query names {PARTITION}. If it is deleted in only one, its old row "
+        f"returns after compaction. {SPLIT_KEY_ADVICE}"
+    )
+
+
+def _is_greatest(
+    versions: pa.Table, *, among: Sequence[str] = (), by: Sequence[str] = ()
+) -> np.ndarray:
+    """Mark one version for each key and each value of the columns `among`.
+
+    It is the greatest one `by` these columns, and the last one among equals.
     """
-
-    def __init__(self, live_keys: Mapping[int, Collection[bytes]]) -> None:
-        """`live_keys` has, for each partition, the keys whose last record is not a tombstone."""
-        self._live_keys = live_keys
-        self._hashes: np.ndarray | None = None  # They are kept only for a topic with tombstones.
-        self._count = 0
-        self._example = ""
-        if len(live_keys) > 1:
-            hashes = self._sorted_hashes()
-            repeated = np.unique(hashes[1:][hashes[1:] == hashes[:-1]])
-            self._count = len(repeated)
-            if self._count:
-                first = int(repeated[0])
-                self._note(next(key for key in self._all_keys() if hash(key) == first))
-
-    def add_tombstones(self, raw: pa.RecordBatch) -> None:
-        """Count the tombstones that delete nothing, because their key is in another partition."""
-        if not raw["value"].null_count:
-            return
-        if self._hashes is None:
-            self._hashes = self._sorted_hashes()
-        tombstones = raw.select(["partition", "key"]).filter(raw["value"].is_null())
-        for partition, key in zip(
-            tombstones["partition"].to_pylist(), tombstones["key"].to_pylist(), strict=True
-        ):
-            if key is None or key in self._live_keys.get(partition, ()):
-                continue
-            place = self._hashes.searchsorted(hash(key))
-            if place < len(self._hashes) and self._hashes[place] == hash(key):
-                self._count += 1
-                self._note(key, partition)
-
-    def warning(self, topic: str) -> str | None:
-        if not self._example:
-            return None
-        keys = "a key is" if self._count == 1 else f"up to {self._count:,} keys are"
-        return (
-            f"{topic}: {keys} in more than one partition, "
-            f"so the latest rows may have old or deleted values, such as {self._example}; "
-            "the producers use different partitioners, or partitions were added"
-        )
-
-    def _note(self, key: bytes, *more_partitions: int) -> None:
-        """Keep the first key that really is in several partitions as the example."""
-        if self._example:
-            return
-        with_key = (partition for partition, keys in self._live_keys.items() if key in keys)
-        partitions = sorted({*more_partitions, *with_key})
-        if len(partitions) > 1:
-            self._example = (
-                f"{key[:100].decode(errors='backslashreplace')!r} in the partitions "
-                f"{', '.join(map(str, partitions))}"
-            )
-
-    def _all_keys(self) -> Iterable[bytes]:
-        return chain.from_iterable(self._live_keys.values())
-
-    def _sorted_hashes(self) -> np.ndarray:
-        hashes = np.fromiter(
-            map(hash, self._all_keys()), np.int64, sum(map(len, self._live_keys.values()))
-        )
-        hashes.sort()
-        return hashes
+    keys = versions["key"].combine_chunks().dictionary_encode()
+    is_greatest = np.ones(len(versions), bool)
+    if len(keys.dictionary) == len(versions):
+        return is_greatest
+    groups = [keys.indices.to_numpy(), *(versions[name].to_numpy() for name in among)]
+    ranks = [versions[name].to_numpy() for name in reversed(by)]
+    order = np.lexsort([*ranks, *groups])  # It is stable, and its last column counts most.
+    ends_group = [np.diff(each[order]) != 0 for each in groups]
+    is_greatest[order[:-1]] = np.any(ends_group, axis=0)
+    return is_greatest

@@ -37,12 +37,13 @@ from .decoding import KEPT, Decoder, Reasons
 from .formats.types import VALUE, item_width_max
 from .late_values import ReadAgain
 from .scan import Chunk, Offsets, Scanner, Topic, chunk_limits, count_of
-from .split_keys import SplitKeys
+from .split_keys import VERSIONS, last_in_partitions, latest_of, split_warning
 from .traced_types import TracedType
 
 # From the year 1 to 9999. Python and many databases support no other years.
 TIMES_MS: Final = range(-62_135_596_800_000, 253_402_300_800_000)
 NO_TIME: Final = -1
+VERSIONS_PENDING_MIN: Final = 2**18  # The search for latest records thins out this many at once.
 
 
 @dataclass(frozen=True)
@@ -50,13 +51,14 @@ class Cut:
     """The records to read: a selection by offset and by time.
 
     `since_ms` is inclusive and `until_ms` is exclusive. With `is_latest`, only the last selected
-    record of each key in its partition is read, unless it is a tombstone.
+    record of each key is read, unless it is a tombstone. See split_keys.py.
     """
 
     offsets: Offsets
     since_ms: int | None = None
     until_ms: int | None = None
     is_latest: bool = False
+    is_by_partition: bool = False  # If True, a key has a latest record in each of its partitions.
 
 
 class TopicTable:
@@ -205,27 +207,23 @@ def within(raw: pa.RecordBatch, cut: Cut) -> pa.RecordBatch:
 
 
 class LatestOffsets:
-    """Selects the last record of each key in each partition, and all records without a key.
+    """Selects the latest record of each key, and all records without a key.
 
-    A first pass finds the last offset of each key, so only the keys have to be in memory.
+    A first pass finds the offset of each key, so only the keys have to be in memory.
     """
 
     def __init__(self, cut: Cut, chunks: Iterable[Chunk]) -> None:
         self.cut = cut
-        last: dict[int, dict[bytes, int]] = {}
-        for raw, _ in chunks:
-            for partition, key, offset, is_null in zip(*_lists(within(raw, cut)), strict=True):
-                if key is not None and is_null:
-                    last.get(partition, {}).pop(key, None)
-                elif key is not None:
-                    last.setdefault(partition, {})[key] = offset
-        self._last = last
+        latest = latest_of(_versions_in(within(raw, cut) for raw, _ in chunks))
+        self._has_split_keys = len(latest.outdated) > 0
+        rows = latest.all_rows if cut.is_by_partition else latest.current
+        partitions = rows["partition"].to_numpy()
+        offsets = rows["offset"].to_numpy()
         self._sorted = {
-            partition: np.sort(np.fromiter(offsets.values(), np.int64))
-            for partition, offsets in last.items()
-            if offsets
+            partition: np.sort(offsets[partitions == partition])
+            for partition in np.unique(partitions).tolist()
         }
-        self.key_count = sum(map(len, last.values()))
+        self.key_count = len(rows)
 
     def select(self, raw: pa.RecordBatch) -> pa.RecordBatch:
         """Return those of the records that a reader of the cut gets."""
@@ -240,16 +238,14 @@ class LatestOffsets:
 
     def chunks(self, chunks: Iterable[Chunk], topic: str, events: Events) -> Iterator[Chunk]:
         """Select from a later pass, or raise ClientError if a last record is gone meanwhile."""
+        if self._has_split_keys:
+            events.warn(split_warning(topic, is_merged=not self.cut.is_by_partition))
         missing = self.key_count
-        split_keys = SplitKeys(self._last)
         for raw, offsets in chunks:
-            split_keys.add_tombstones(raw)
             found = self.select(raw)
             missing -= len(found) - found["key"].null_count
             yield Chunk(found, offsets)
 
-        if warning := split_keys.warning(topic):
-            events.warn(warning)
         if missing:
             raise ClientError(
                 f"{topic}: {missing:,} keys are missing, because compaction "
@@ -257,11 +253,20 @@ class LatestOffsets:
             )
 
 
-def _lists(raw: pa.RecordBatch) -> Sequence[list[Any]]:
-    return [
-        column.to_pylist()
-        for column in (raw["partition"], raw["key"], raw["offset"], raw["value"].is_null())
-    ]
+def _versions_in(batches: Iterable[pa.RecordBatch]) -> pa.Table:
+    """Return the versions of the records that have a key, without most of the replaced ones."""
+    schema = VERSIONS.append(pa.field("offset", pa.int64()))
+    parts = [schema.empty_table()]
+    pending_count = 0
+    for raw in batches:
+        versions = raw.append_column("is_row", raw["value"].is_valid()).select(schema.names)
+        parts.append(pa.table(versions.filter(raw["key"].is_valid())).cast(schema))
+        pending_count += len(raw)
+        # The memory follows the number of keys, and each version is sorted only a few times.
+        if pending_count > max(len(parts[0]), VERSIONS_PENDING_MIN):
+            parts = [last_in_partitions(pa.concat_tables(parts))]
+            pending_count = 0
+    return pa.concat_tables(parts)
 
 
 class Misfits:

@@ -16,6 +16,7 @@ def test_a_key_that_compaction_removes_between_the_passes_is_an_error() -> None:
         {
             "partition": pa.array([0, 0], pa.int32()),
             "offset": [0, 1],
+            "timestamp_ms": [5, 5],
             "key": [b"a", b"b"],
             "value": [b"1", b"2"],
         }

@@ -186,26 +186,6 @@ def test_a_correction_is_not_dropped_without_a_word(topic_with: TopicWith, admin
     assert prices == [1, 0, "free", 1, 0, 0]
 
 
-@pytest.mark.parametrize("value", ["{}", None], ids=["value", "tombstone"])
-def test_latest_warns_of_a_key_in_two_partitions(value: str | None, topic_with: TopicWith) -> None:
-    others = [
-        Record("{}", key="gone", partition=1),
-        Record(None, key="gone", partition=1),
-        Record(None, key="never", partition=0),
-    ]
-    topic = topic_with(
-        Record("{}", key="a", partition=0),
-        Record(value, key="a", partition=2),
-        *others,
-        partitions=3,
-    )
-    with pytest.warns(
-        RuntimeWarning, match="a key is in more than one partition.*'a' in the partitions 0, 2"
-    ):
-        read(topic, latest=True)
-    assert len(read(topic, latest=True, partitions=[0, 1])) == 1
-
-
 # --- Optional fields and evolved schemas ----------------------------------------------------------
 
 VALUES: dict[str, list[Any]] = {

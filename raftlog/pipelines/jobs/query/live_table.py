@@ -18,13 +18,13 @@ from raftlog.base.text.display import counted, size_text
 from raftlog.clients.connection.errors import NotAuthorized
 from raftlog.clients.records.captured.definitions import Definition, places_text
 from raftlog.clients.records.identity import mirror_configs
-from raftlog.clients.records.librdkafka_producer.partitioners import SPLIT_KEY_ADVICE
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.job_state.positions import Retention
 from raftlog.pipelines.jobs.fields.watch import places_of
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.work import Obstacle, PossibleLoss
 from raftlog.pipelines.tables.changes.captured import checked_definition, has_other_producer
+from raftlog.pipelines.tables.changes.completeness import deleted_start
 from raftlog.pipelines.tables.changes.layout import EVENT_US, UNAVAILABLE
 from raftlog.pipelines.tables.changes.newer_records import has_captured_records, has_newer_records
 from raftlog.pipelines.tables.client import TableClient
@@ -33,6 +33,7 @@ from raftlog.pipelines.tables.formats.places import Places
 from raftlog.pipelines.tables.last_records import last_records_of
 from raftlog.pipelines.tables.late_values import ReadAgain
 from raftlog.pipelines.tables.scan import Scanner, Topic, count_of
+from raftlog.pipelines.tables.split_keys import split_warning
 
 from .losses import Losses
 from .missing_keys import MissingKeys
@@ -67,6 +68,8 @@ class LiveTable:
         self._retention = self._checked_retention()
         self._losses = Losses(client, options, None, events.warn)
         self.definition = self._checked_definition()
+        if deletion := deleted_start(self.topic, self.topic.offsets, self.definition):
+            events.warn(LogOnly(f"{name}: {deletion}"))
         self._reset()
         self._scanner = Scanner(client.session(), self.topic, events)
         self.close = self._scanner.close
@@ -186,11 +189,7 @@ class LiveTable:
         if len(self.topic.offsets) == 1 or self.definition or self._query.has_word(PARTITION):
             return
         if self.content.keep_newest(f"not {self._is_before(read_before)}", self.topic.offsets):
-            self._warn_once(
-                f"{self.topic.name}: a key is in more than one partition, so its record with the "
-                f"latest timestamp counts, unless the query names {PARTITION}. If it is deleted in "
-                f"only one, its old row returns after compaction. {SPLIT_KEY_ADVICE}"
-            )
+            self._warn_once(split_warning(self.topic.name))
 
     def _is_before(self, offsets: Mapping[int, int]) -> str:
         """Return the condition that a row's record is before these offsets."""

@@ -14,11 +14,12 @@ from raftlog.pipelines.job_state.positions import (
     check,
     is_same_topic,
 )
+from raftlog.pipelines.jobs.missed_events import EventGuard
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of, incident_of, stop_at
 from raftlog.pipelines.jobs.runtime.work import PossibleLoss, PossiblyStale, PossiblyTruncated
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.last_records import tails_of
-from raftlog.pipelines.tables.scan import Offsets, Scanner, Topic
+from raftlog.pipelines.tables.scan import Chunk, Offsets, Scanner, Topic
 
 from .continuation import QueryChanged, new_target_advice
 from .options import Options
@@ -51,6 +52,7 @@ class Losses:
         self._client = client
         self._options = options
         self._warn = warn
+        self._events = EventGuard(client, options)
 
     def at_start(self, position: Position, topic: Topic, scanner: Scanner) -> Position:
         """Check all facts. The topic may be the copy of a mirror or a restore."""
@@ -89,6 +91,14 @@ class Losses:
             raise PossiblyStale(f"{topic.name} is another topic now")
         self._has_begun = True
         return self._checked(position, (_source(topic, number) for number in topic.offsets))
+
+    def check_events(self, position: Position, topic: Topic, chunk: Chunk) -> None:
+        """A stream needs every event of a captured table. Call this before it takes a chunk."""
+        assert self._output is not None
+        if problem := self._events.missed(topic, self._scanner, chunk, self.first_ends):
+            self._events.accept(problem, advice_for(self._options), topic, position.offsets)
+            self._warn(f"{problem}; continuing after this loss")
+            self._output.note_gap(problem)
 
     def after_reading(
         self, position: Position, topic: Topic, read: Offsets, retention: Retention

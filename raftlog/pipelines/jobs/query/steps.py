@@ -379,6 +379,7 @@ class ContinuousQuery:
                 )
                 self._check_fields_of_tables()
                 if self._options.until_end:
+                    self._warn_of_hidden(topic._replace(offsets=self._goal))
                     return
                 self._pause_after(began_s + self._waited_s)
                 self._wait_for_interval(began_s, lambda: count_of(self._unread(self._find())))
@@ -423,9 +424,15 @@ class ContinuousQuery:
             self._done_s = began_s
             self._check_fields_of_tables()
             if self._options.until_end:
+                self._warn_of_hidden()
                 return
             self._pause_after(began_s)
             self._wait_for_interval(began_s, lookups.count_unread)
+
+    def _warn_of_hidden(self, *streams: Topic) -> None:
+        """Warn if a single run has ended before an open transaction."""
+        tables = [table.topic for table in self._lookups.tables] if self._lookups else []
+        self._client.warn_of_hidden([*streams, *tables], self._signals.warn)
 
     def _check_fields_of_tables(self) -> None:
         for table in self._lookups.tables if self._lookups else ():
@@ -482,6 +489,7 @@ class ContinuousQuery:
             for chunk in chunks:
                 if not self._has_lookups_for(chunk, topic):
                     break
+                self._losses.check_events(self._position, topic, chunk)
                 raw, covered = chunk
                 for number, each in covered.items():
                     read[number] = range(read[number].start, each.stop)

@@ -49,7 +49,8 @@ from raftlog.pipelines.tables.formats.nested_casts import cast_rows
 from raftlog.pipelines.tables.formats.places import new_places
 from raftlog.pipelines.tables.late_values import ReadAgain
 from raftlog.pipelines.tables.scan import Topic
-from raftlog.pipelines.tables.table import TopicTable
+from raftlog.pipelines.tables.split_keys import VERSIONS, latest_of
+from raftlog.pipelines.tables.table import NO_TIME, TopicTable
 from raftlog.pipelines.tables.text_numbers import (
     traits_of,
 )
@@ -61,7 +62,7 @@ from .query import Query
 from .stored_rows import ROW_ID, StoredRows
 
 ALWAYS_KEPT: Final = (PARTITION, OFFSET, TIMESTAMP, ERROR, EVENT_US)
-VERSIONS: Final = pa.schema({ROW_ID: pa.binary(), TIMESTAMP: pa.timestamp("ms", "UTC")})
+ROW_TIMES: Final = pa.schema({ROW_ID: pa.binary(), TIMESTAMP: pa.timestamp("ms", "UTC")})
 WHOLE_ROWS_MIN: Final = 100  # Fewer events are faster one by one than as columns.
 PENDING_BYTES_MAX: Final = 8 * 2**20  # Storing rows scans the table, so several chunks share that.
 
@@ -82,7 +83,7 @@ class TableRows:
         self._may_have_errors = False
         self.meanings: Meanings = {}
         self.traced_types: Mapping[Place, TracedType] = {}
-        self.deletes: list[pa.Table] = []  # The VERSIONS that `keep_newest` needs besides the rows.
+        self.deletes: list[pa.Table] = []  # The ROW_TIMES of deletes, for `keep_newest`.
         self.gone: set[str] = set()  # The columns that only earlier records have.
         self._client = client
         self._topic = topic
@@ -129,20 +130,18 @@ class TableRows:
 
         It compares only the keys of the new rows and of the `deletes`.
         """
-        new = self.rows.select(VERSIONS.names, is_new).cast(VERSIONS)
+        new = self.rows.select(ROW_TIMES.names, is_new).cast(ROW_TIMES)
         changed = pa.concat_tables([new, *self.deletes])
         if len(changed) * len(partitions) < len(self.rows):
             keys = _keys_of(changed).combine_chunks()
             ids = [pc.binary_join_element_wise(b"%d" % n, keys, b" ") for n in partitions]
-            rows = self.rows.find(VERSIONS.names, pa.concat_arrays(ids)).cast(VERSIONS)
+            rows = self.rows.find(ROW_TIMES.names, pa.concat_arrays(ids)).cast(ROW_TIMES)
         else:
-            rows = self.rows.select(VERSIONS.names).cast(VERSIONS)
+            rows = self.rows.select(ROW_TIMES.names).cast(ROW_TIMES)
         rows = rows.filter(pc.is_in(_keys_of(rows), _keys_of(changed), skip_nulls=True))
-        # Among equal times, a row wins over a delete, and each start chooses the same row.
-        versions = pa.concat_tables([rows.sort_by([(ROW_ID, "descending")]), *self.deletes])
-        versions = versions.sort_by([(TIMESTAMP, "descending")])
-        newest = versions[ROW_ID].take(pc.index_in(_keys_of(rows), _keys_of(versions)))
-        outdated = rows.filter(pc.not_equal(rows[ROW_ID], newest))
+        # A row is later than the deletes in its own partition, so it comes after them.
+        versions = [_versions(each, is_row=False) for each in self.deletes]
+        outdated = latest_of(pa.concat_tables([*versions, _versions(rows, is_row=True)])).outdated
         self.rows.remove(outdated[ROW_ID])
         return len(outdated)
 
@@ -178,7 +177,7 @@ class LatestRecords(TableRows):
         if len(superseded) and self._decoded(superseded, is_superseded=True).schema != rows.schema:
             rows = self._decoded(latest)
         self._replace(ids.unique(), pa.Table.from_batches([rows]), latest[ROW_ID])
-        versions = pa.table([ids, raw["timestamp_ms"]], schema=VERSIONS)
+        versions = pa.table([ids, raw["timestamp_ms"]], schema=ROW_TIMES)
         self.deletes.append(versions.filter(pc.invert(is_row)))
 
     def _decoded(self, raw: pa.RecordBatch, *, is_superseded: bool = False) -> pa.RecordBatch:
@@ -272,7 +271,7 @@ class ChangedRows(TableRows):
         deletes = [each for each in changes if each.op in (DELETE, TOMBSTONE) and each.key]
         ids = _ids((each.partition, each.key) for each in deletes)
         self.deletes.append(
-            pa.table([ids, [each.timestamp_ms for each in deletes]], schema=VERSIONS)
+            pa.table([ids, [each.timestamp_ms for each in deletes]], schema=ROW_TIMES)
         )
 
     def _applies_whole_rows(self, raw: pa.RecordBatch) -> bool:
@@ -385,3 +384,16 @@ def _ids(rows: Iterable[tuple[int, str | None]]) -> pa.Array:
 
 def _keys_of(versions: pa.Table) -> pa.ChunkedArray:
     return pc.list_element(pc.split_pattern(versions[ROW_ID], " ", max_splits=1), 1)
+
+
+def _versions(times: pa.Table, *, is_row: bool) -> pa.Table:
+    """Convert ROW_TIMES to the versions of split_keys.py, with the column ROW_ID."""
+    times = times.filter(times[ROW_ID].is_valid())  # A record without a key has no id.
+    prefixes = pc.list_element(pc.split_pattern(times[ROW_ID], " ", max_splits=1), 0)
+    columns = [
+        _keys_of(times),
+        prefixes.cast(pa.string()).cast(pa.int32()),
+        times[TIMESTAMP].cast(pa.int64()).fill_null(NO_TIME),
+        pa.repeat(is_row, len(times)),
+    ]
+    return pa.table(columns, schema=VERSIONS).append_column(ROW_ID, times[ROW_ID])

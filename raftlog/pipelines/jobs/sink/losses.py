@@ -11,10 +11,11 @@ import sys
 import time
 
 from raftlog.pipelines.job_state.positions import Loss, Position, Reason
+from raftlog.pipelines.jobs.missed_events import EventGuard
 from raftlog.pipelines.jobs.runtime import retries
 from raftlog.pipelines.jobs.runtime.consent import Incident, event_of, stop_at, summary_of
 from raftlog.pipelines.tables.changes.parsing import warn_of_deleted_start
-from raftlog.pipelines.tables.scan import Offsets
+from raftlog.pipelines.tables.scan import Chunk, Offsets, count_of
 
 from .bad_records.errors_table import retire_bad_records
 from .output import Output
@@ -32,6 +33,7 @@ class LossGuard:
         self._output = output
         self._cursor = output.cursor
         self._copy = copy
+        self._events = EventGuard(output.cursor.client, output.options)
         self._stale_since_s: float | None = None
         self._accepted_ms = 0  # Missed deletes are accepted up to the end offsets of this time.
 
@@ -123,13 +125,17 @@ class LossGuard:
         elif losses and is_first_copy and self._copy:
             warn_of_deleted_start(cursor.topic, self._output.warn_once)
 
-    def check_chunk(self, covered: Offsets, turn: Turn, *, has_holes: bool) -> bool:
+    def check_chunk(self, chunk: Chunk, turn: Turn) -> bool:
         """Return False after a recovery. The scan must then start again."""
         cursor = self._cursor
+        covered = chunk.offsets
+        has_holes = len(chunk.batch) < count_of(covered)
         if losses := cursor.replaced_before(cursor.positions_before_new_epochs(covered)):
             cursor.is_checked = False  # The same event may have hit the other partitions.
             self._recover(cursor.replaced_before(cursor.positions_to_check()) | losses)
             return False
+        if has_holes and not self._copy:
+            self._check_events(chunk)
         if self._copy and has_holes and cursor.scanner.is_compacted(covered):
             self._copy.builder.has_met_compaction = True
             loss = next(iter(cursor.removed_unread(is_compacted=True).values()), None)
@@ -141,6 +147,15 @@ class LossGuard:
                     cursor.complete_ms = self._accepted_ms = cursor.found_ms
                 return False
         return True
+
+    def _check_events(self, chunk: Chunk) -> None:
+        """A table that appends needs every event of a captured table."""
+        cursor = self._cursor
+        output = self._output
+        if problem := self._events.missed(cursor.topic, cursor.scanner, chunk, cursor.first_ends):
+            self._events.accept(problem, output.ways_after_loss, cursor.topic, cursor.offsets)
+            output.warn(f"{problem}; continuing with the records that exist")
+            output.note_gap(problem)
 
     def _confirmed(self, losses: Losses) -> Losses:
         """Raise Overtaken if another sink has committed, which may have dealt with the losses."""

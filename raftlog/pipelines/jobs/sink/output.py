@@ -115,7 +115,7 @@ class Output:
         return incident_of(losses, state.offsets, position, *facts)
 
     @property
-    def _ways_after_loss(self) -> str:
+    def ways_after_loss(self) -> str:
         accept = self.options.command_for("accept-loss")
         return (
             f"{self.store.way_to_new_table}, or continue with the records that exist with {accept}"
@@ -123,12 +123,12 @@ class Output:
 
     def report_loss(self, problem: str, incident: Incident | None = None) -> None:
         """Raise PossibleLoss, or only report a gap if the user has accepted the loss."""
-        stop = PossibleLoss(f"{problem}. {self._ways_after_loss}")
+        stop = PossibleLoss(f"{problem}. {self.ways_after_loss}")
         self._pass_loss(problem, incident or self.incident_of({}, problem), stop)
 
     def _report_damage(self, problem: str, repair: str | None = None) -> None:
         """Do the same for rows that a table has lost."""
-        advice = self._ways_after_loss
+        advice = self.ways_after_loss
         if repair is not None:
             restart = self.options.restart_advice("start the sink again")
             advice = f"{repair}Then {restart}. Otherwise: {advice}"

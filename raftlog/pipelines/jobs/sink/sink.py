@@ -153,6 +153,7 @@ class Sink:
                     self.output.progress.is_idle = True
                     self._report_lag()
                     if self.output.options.until_end:
+                        self._cursor.warn_of_hidden()
                         return True
                     self._pause()
         except RowsRefused, NewerRecord:
@@ -329,10 +330,9 @@ class Sink:
         if self._lake:
             self._lake.prolong_for_backlog(count_of(unread), self._turn)
         with self._cursor.chunks(unread, *self._builder.chunk_limits) as chunks:
-            for raw, covered in chunks:
-                is_next = self._guard.check_chunk(
-                    covered, self._turn, has_holes=len(raw) < count_of(covered)
-                )
+            for chunk in chunks:
+                raw, covered = chunk
+                is_next = self._guard.check_chunk(chunk, self._turn)
                 if is_next and self._versions:
                     self._versions.check_records(self._cursor.topic.name, raw)
                 if not is_next or not self._intake.add(raw):

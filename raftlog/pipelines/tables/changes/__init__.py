@@ -17,6 +17,7 @@ meanings.py    what the columns of a captured table are in PostgreSQL, for SQL
 letter_case.py  the letters whose case DuckDB changes differently from PostgreSQL
 latest.py      the table that results from a topic's changes, for `read` and SQL
 captured.py    what the definition of a captured table means for them
+completeness.py  refuses latest rows that are known to be incomplete or outdated
 newer_records.py  finds the records that need a later definition
 
 Terms

@@ -17,19 +17,30 @@ from .kinds import known
 from .layout import Column, Naming
 
 
-class _Problem(NamedTuple):
+class Defect(NamedTuple):
+    """A way in which a topic differs from its table."""
+
     text: str
-    has_wrong_rows: bool  # True if the latest rows are neither the table's nor its last ones.
+    has_wrong_rows: bool  # True if latest rows may be missing or outdated.
 
 
 def checked_definition(
-    client: TableClient, topic: Topic, warn: Callable[[str], None], *, needs_all_rows: bool = False
+    client: TableClient, topic: Topic, warn: Callable[[str], None]
 ) -> Definition | None:
     """Return the definition of a topic's table, if any, and warn if the topic differs from it.
 
-    Raises Unreachable. The events can be read without a definition, so a bad one is a warning.
-    With `needs_all_rows`, it raises ClientError if rows are known to be wrong or missing.
+    Raises Unreachable.
     """
+    definition = definition_of(client, topic, warn)
+    for defect in defects_of(client, definition, topic) if definition else ():
+        warn(f"{topic.name}: {defect.text}")
+    return definition
+
+
+def definition_of(
+    client: TableClient, topic: Topic, warn: Callable[[str], None]
+) -> Definition | None:
+    """Raises Unreachable. The events can be read without a definition, so a bad one only warns."""
     try:
         definition = client.definitions.of(topic.name)
     except Unreachable:
@@ -37,17 +48,7 @@ def checked_definition(
     except ClientError as error:
         warn(str(error))
         return None
-    if definition is None or has_other_producer(definition, topic):
-        return None
-    problems = list(_problems(client, definition, topic))
-    if needs_all_rows and (wrong := [each.text for each in problems if each.has_wrong_rows]):
-        raise ClientError(
-            f"{topic.name}: {'; '.join(wrong)}. To read the rows as they are, give "
-            "`raftlog.read` a time as `until`"
-        )
-    for problem in problems:
-        warn(f"{topic.name}: {problem.text}")
-    return definition
+    return None if definition is None or has_other_producer(definition, topic) else definition
 
 
 def has_other_producer(definition: Definition, topic: Topic) -> bool:
@@ -63,14 +64,15 @@ def _lacks_snapshot(definition: Definition, topic: Topic) -> bool:
     return ends is None or any(kept.stop < ends.get(n, 0) for n, kept in topic.offsets.items())
 
 
-def _problems(client: TableClient, definition: Definition, topic: Topic) -> Iterator[_Problem]:
+def defects_of(client: TableClient, definition: Definition, topic: Topic) -> Iterator[Defect]:
+    """Yield what the capture knows against a topic. Raises ClientError."""
     name = definition.name
     is_followed = definition.status == "followed"
     if definition.difference:
         # To remove a capture ends the table on purpose, so its last rows are the right ones.
         is_right = (is_followed and definition.has_right_values) or definition.status == "removed"
         text = f"it differs from the table {name}: {definition.difference}"
-        yield _Problem(text, has_wrong_rows=not is_right)
+        yield Defect(text, has_wrong_rows=not is_right)
     if _lacks_snapshot(definition, topic):
         text = f"the snapshot of {name} is not complete, so rows may be missing or outdated"
         if is_followed:
@@ -78,9 +80,9 @@ def _problems(client: TableClient, definition: Definition, topic: Topic) -> Iter
                 f"; try again when the capture {definition.capture} has finished it "
                 "(`raftlog jobs` shows whether it runs)"
             )
-        yield _Problem(text, has_wrong_rows=True)
+        yield Defect(text, has_wrong_rows=True)
     if gone := gone_warning(definition, holder="the topic"):
-        yield _Problem(gone, has_wrong_rows=False)
+        yield Defect(gone, has_wrong_rows=gone_gap(definition, topic) is not None)
     if is_followed and has_job_topic(client.brokers, definition.capture):
         job = read_status(client.brokers, definition.capture)
         if (job.kind, job.state) == ("capture", "stopped"):
@@ -88,7 +90,7 @@ def _problems(client: TableClient, definition: Definition, topic: Topic) -> Iter
                 f"the capture {job.name} has stopped at a possible loss, so rows may be missing "
                 "or outdated; `raftlog jobs` says why"
             )
-            yield _Problem(text, has_wrong_rows=True)
+            yield Defect(text, has_wrong_rows=True)
 
 
 def gone_warning(definition: Definition, *, holder: str) -> str | None:

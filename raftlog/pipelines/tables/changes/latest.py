@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Generator
 from contextlib import closing
 from functools import partial
@@ -20,25 +19,28 @@ from ..declared import Wanted
 from ..decoding import null_word_warner
 from ..query_uses import name_in_query
 from ..scan import ROWS_MAX, Chunk, Offsets, Scanner, Topic
+from ..split_keys import VERSIONS, latest_of, split_warning
 from ..table import Cut, TopicTable, within
 from ..text_numbers import TextNumber
 from ..traced_types import TracedType
 from .arrow_rows import convert_rows, table_of
-from .captured import by_field, checked_definition, columns_of, has_whole_snapshot
+from .captured import by_field, columns_of
 from .change import (
+    DELETE,
     NO_FORM,
     NO_HORIZON,
     PLAIN,
+    TOMBSTONE,
     Change,
     NetChanges,
     RowId,
-    split_key_warning,
     unavailable_warning,
 )
+from .completeness import check_latest
 from .layout import ChangeLayout, Column, Naming, declared_kinds
 from .meanings import meanings_of
 from .open_decimals import NUMERIC_TEXT, doubles_warning, too_narrow, widened
-from .parsing import ChangeParser, horizon_after, obstacle, warn_of_deleted_start
+from .parsing import ChangeParser, horizon_after, obstacle
 from .plain_json import adapted, respell
 from .text_columns import TextColumns
 
@@ -59,14 +61,19 @@ class LatestRows(TopicTable):
         *,
         registry: str | None,
         wanted: Wanted,
+        way_to_accept: str | None = None,
     ) -> None:
-        """Read the selected records. Raises ClientError."""
+        """Read the selected records. `way_to_accept` is for `check_latest`. Raises ClientError."""
         self.topic = topic
         self._query = wanted.query
         self._is_current = cut.until_ms is None  # An earlier state may have had other columns.
-        self.definition = checked_definition(
-            client, topic, events.warn, needs_all_rows=self._is_current
+        self.definition = check_latest(
+            client, topic, cut.offsets, events.warn, way_to_accept=way_to_accept
         )
+        # A capture moves its keys itself.
+        is_by_partition = cut.is_by_partition or self.definition is not None
+        self._merges_keys = len(topic.offsets) > 1 and not is_by_partition
+        self._deletes_ms: dict[RowId, int] = {}  # The time of each last delete, if it merges keys.
         self._declared = by_field(declared_kinds(wanted), self.definition)
         self._parser = ChangeParser(client, topic.name, registry)
         self._parser.use(self._declared, has_fields=False)
@@ -85,7 +92,7 @@ class LatestRows(TopicTable):
                 self._add(changes)
         self._rows = self._table(events, wanted)
         self.schema = self._rows.schema
-        del self._net, self._errors
+        del self._net, self._errors, self._deletes_ms
 
     def _needed_offsets(self, cut: Cut) -> Offsets:
         """Begin at the latest snapshot, as a sink does. Earlier events may have outdated keys."""
@@ -121,9 +128,30 @@ class LatestRows(TopicTable):
         for form in dict.fromkeys([change.form for change in changes]):
             self._kinds.update(form.kinds)
         self._net.add(changes)
+        for change in changes if self._merges_keys else ():
+            if change.op in (DELETE, TOMBSTONE) and change.key is not None:
+                self._deletes_ms[change.partition, change.key] = change.timestamp_ms
+
+    def _without_outdated(self, rows: dict[RowId, Change], events: Events) -> list[Change]:
+        """Apply the rule for keys that are in several partitions."""
+        if len(self.topic.offsets) > 1:
+            times_ms = self._deletes_ms | {each: row.timestamp_ms for each, row in rows.items()}
+            columns = [
+                [key for _, key in times_ms],
+                [partition for partition, _ in times_ms],
+                list(times_ms.values()),
+                [each in rows for each in times_ms],
+            ]
+            outdated = latest_of(pa.table(columns, schema=VERSIONS)).outdated
+            if len(outdated):
+                events.warn(split_warning(self.topic.name, is_merged=self._merges_keys))
+            for each in outdated.to_pylist() if self._merges_keys else ():
+                del rows[each["partition"], each["key"].decode()]
+        return list(rows.values())
 
     def _table(self, events: Events, wanted: Wanted) -> pa.Table:
-        changes = list(NetChanges(self._net.rows.values(), horizon=self._horizon).rows.values())
+        rows = NetChanges(self._net.rows.values(), horizon=self._horizon).rows
+        changes = self._without_outdated(rows, events)
         changes.sort(key=lambda change: (change.partition, change.offset))
         newest = list(map(msgspec.structs.replace, self._newest))
         layout = self._layout_for(changes, newest, wanted)
@@ -193,15 +221,10 @@ class LatestRows(TopicTable):
 
     def _warn(self, changes: list[Change], events: Events) -> None:
         name = self.topic.name
-        if self.definition is None or not has_whole_snapshot(self.definition, self.topic):
-            warn_of_deleted_start(self.topic, events.warn)
         if self._keyless_count:
             events.warn(f"{name}: {self._keyless_count:,} records without a key are left out")
         if any(change.unavailable for change in changes):
             events.warn(unavailable_warning(name))
-        for key, count in Counter(change.key or "" for change in changes).most_common(1):
-            if count > 1:
-                events.warn(split_key_warning(name, key))
 
     def chunks(self, cut: Cut, events: Events, *, is_decoded: bool = True) -> Generator[Chunk]:
         rows = self._rows

@@ -30,13 +30,12 @@ from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.connection.progress import OnProgress
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.clients.records.schemas.declared_types import Place
-from raftlog.pipelines.job_state.results import has_versions
 
 from .. import SAMPLE_DEFAULT
-from ..changes.captured import checked_definition
+from ..changes.completeness import checked_cut
 from ..changes.latest import LatestRows
 from ..client import TableClient
-from ..columns import RAW_VALUE, UNDECODED, distinct
+from ..columns import PARTITION, RAW_VALUE, UNDECODED, distinct
 from ..conditions import cut_for
 from ..confinement import confine
 from ..declared import Wanted, wanted_by_topic
@@ -122,6 +121,7 @@ class Request(NamedTuple):
     late: LateValues
     is_saved: bool
     all_versions: bool
+    accepts_loss: bool
 
 
 @contextmanager
@@ -137,6 +137,7 @@ def query(
     latest: Sequence[str] = (),
     latest_rows: Sequence[str] = (),
     all_versions: bool = False,
+    accepts_loss: bool = False,
     types: Sequence[str] = (),
     is_one_of_several: bool = False,
     confined_bytes: int | None = None,
@@ -153,6 +154,7 @@ def query(
         latest: The topics that have only the last record of each key.
         latest_rows: The topics of changes to show as the resulting tables.
         all_versions: Do not add the targets of windows and views to `latest`.
+        accepts_loss: Only warn of latest rows that may be missing or outdated.
         is_one_of_several: The options are for several queries, so this one need not read the
             topics in `latest`.
         confined_bytes: If given, the query can read only topics, and DuckDB has this much memory.
@@ -174,6 +176,7 @@ def query(
         late or LateValues(),
         is_saved=late is not None,
         all_versions=all_versions,
+        accepts_loss=accepts_loss,
     )
     if _reads_pipe(request):
         request.late.forbid_restarts()
@@ -335,8 +338,10 @@ def _prepare(
 
     wanted = wanted_by_topic(short.in_types(request.types), read=names, topics=topics)
     json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
+    names_partition = any(token.name.lower() == PARTITION for token in sql_text.tokens_of(text))
+    way_to_accept = None if request.accepts_loss else "give `raftlog sql` the option --accept-loss"
     # Fix the end offsets of all topics before the first one is sampled.
-    found = [client.find(name) for name in names]
+    found = client.find_to_read(names, scans.warn)
     opened = []
     meanings = {}
     definitions = {}
@@ -348,31 +353,44 @@ def _prepare(
             query=text,
         )
         table: TopicTable
+        cut = Cut(
+            topic.offsets, is_latest=topic.name in latest_rows, is_by_partition=names_partition
+        )
         if topic.name in latest_rows:
-            cut = Cut(topic.offsets)
             table = LatestRows(
-                client, topic, cut, scans, registry=request.registry, wanted=of_topic
+                client,
+                topic,
+                cut,
+                scans,
+                registry=request.registry,
+                wanted=of_topic,
+                way_to_accept=way_to_accept,
             )
             meanings[topic.name] = table.meanings
             definitions[topic.name] = table.definition
         else:
-            definitions[topic.name] = checked_definition(client, topic, scans.warn)
             is_chosen = request.all_versions or topic.name in latest
-            if not is_chosen and has_versions(client.brokers, topic.name, topic.offsets, scans):
-                latest.append(topic.name)
+            cut, definitions[topic.name] = checked_cut(
+                client,
+                topic,
+                cut,
+                scans,
+                is_latest=topic.name in latest if is_chosen else None,
+                way_to_accept=way_to_accept,
+            )
             table = client.open(
                 topic,
                 scans,
                 registry=request.registry,
                 sample=request.sample,
-                within=Cut(topic.offsets, is_latest=topic.name in latest),
+                within=cut,
                 wanted=of_topic,
                 is_for_sql=True,
                 late=request.late,
             )
             scans.may_lack_fields |= table.may_lack_fields
             scans.is_guessing |= table.is_guessing
-        opened.append(TopicDataset(table, scans, is_latest=topic.name in (*latest, *latest_rows)))
+        opened.append(TopicDataset(table, scans, cut))
 
     described = {name: each for name, each in definitions.items() if each is not None}
     of_rows = {name: each for name, each in described.items() if name in latest_rows}
@@ -582,11 +600,10 @@ class Scans(Events):
         table: TopicTable,
         columns: Sequence[str],
         condition: pc.Expression | None,
-        *,
-        is_latest: bool,
+        cut: Cut,
     ) -> pa.RecordBatchReader:
         """Begin a scan that returns these columns of the rows that match the condition."""
-        batches = self._batches(table, columns, condition, is_latest=is_latest)
+        batches = self._batches(table, columns, condition, cut)
         self._open.append(batches)
 
         def pull() -> pa.RecordBatch | None:
@@ -607,15 +624,12 @@ class Scans(Events):
         table: TopicTable,
         columns: Sequence[str],
         condition: pc.Expression | None,
-        *,
-        is_latest: bool,
+        cut: Cut,
     ) -> Generator[pa.RecordBatch]:
         misfits = Misfits(table.topic.name)
         self._misfits.append(misfits)
-        if is_latest:
-            # The last record of a key must be found among all records, before the condition.
-            cut = Cut(table.topic.offsets, is_latest=True)
-        else:
+        # The last record of a key must be found among all records, before the condition.
+        if not cut.is_latest:
             cut = cut_for(condition, table.schema, table.topic.offsets)
         cut = replace(
             cut, offsets=self._client.offsets_since(table.topic, cut.offsets, cut.since_ms)
@@ -676,10 +690,10 @@ class TopicDataset(ds.Dataset):  # type: ignore[misc]
     and the condition of that place.
     """
 
-    def __init__(self, table: TopicTable, scans: Scans, *, is_latest: bool) -> None:
+    def __init__(self, table: TopicTable, scans: Scans, cut: Cut) -> None:
         self.table = table
         self._scans = scans
-        self._is_latest = is_latest
+        self._cut = cut
 
     @property
     def schema(self) -> pa.Schema:
@@ -689,7 +703,5 @@ class TopicDataset(ds.Dataset):  # type: ignore[misc]
         self, columns: Sequence[str] | None = None, filter: pc.Expression | None = None
     ) -> Scan:
         return Scan(
-            lambda: self._scans.start(
-                self.table, columns or self.schema.names, filter, is_latest=self._is_latest
-            )
+            lambda: self._scans.start(self.table, columns or self.schema.names, filter, self._cut)
         )

@@ -157,7 +157,7 @@ def test_a_view_keeps_its_rows_through_the_repair_of_the_manual(
     repair_split_keys(pipeline.source)
     pipeline.run(*command)
     assert table_of(pipeline) == {(1,), (2,)}
-    query = f"select n from {pipeline.source} order by n"
+    query = f"select n from {pipeline.source} where _partition >= 0 order by n"
     printed, _ = run_here("sql", query, "--latest", pipeline.source, "--json")
     assert [json.loads(line)["n"] for line in printed.splitlines()] == [1, 2]
 
@@ -181,7 +181,8 @@ def test_producers_with_event_times_continue_after_the_repair(
     query = "select count(*) as keys, min(n) as n from {topic}"
     pipeline.run(query, "--latest", pipeline.source)
     assert table_of(pipeline) == {(20, 3)}
-    # An ordinary query looks at each partition alone, like a sink.
+    # With `_partition`, a query looks at each partition alone, like a sink.
+    query += " where _partition >= 0"
     words = query.format(topic=pipeline.source), "--latest", pipeline.source, "--json"
     assert json.loads(run_here("sql", *words)[0]) == {"keys": 20, "n": 3}
 
@@ -224,8 +225,8 @@ def test_the_advice_for_moved_keys_works(names: Pipeline, monkeypatch: pytest.Mo
     repair_split_keys(names.source)
     assert SPLIT_KEY_ADVICE not in names.run(*command)
     assert table_of(names) == {("Anna",)}
-    # An ordinary query looks at each partition alone, like compaction.
-    query = f"select name from {names.source}"
+    # With `_partition`, a query looks at each partition alone, like compaction.
+    query = f"select name from {names.source} where _partition >= 0"
     printed, _ = run_here("sql", query, "--latest", names.source, "--json", *connection)
     assert json.loads(printed) == {"name": "Anna"}
 

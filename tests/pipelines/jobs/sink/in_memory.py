@@ -98,6 +98,9 @@ class MemoryTopic(TableClient):
     def find(self, name, partitions=None):
         return Topic(name, TOPIC_ID, {0: range(len(self.records))})
 
+    def find_to_read(self, names, *_):
+        return list(map(self.find, names))
+
     def session(self):
         return self
 
@@ -107,7 +110,7 @@ class MemoryTopic(TableClient):
     def _empty(self, *_):
         return {}
 
-    close = __exit__ = registry = commit_offsets = _nothing
+    close = __exit__ = registry = commit_offsets = warn_of_hidden = _nothing
     commits_of = epoch_ends = moves_of = topic_configs = _empty
 
 

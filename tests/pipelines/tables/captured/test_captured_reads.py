@@ -108,7 +108,7 @@ def test_an_event_may_be_newer_than_the_definition(pipeline: Pipeline, admin: Ad
     ("changes", "warning"),
     [
         ({"difference": "no column", "has_right_values": True}, "differs from the table public.t"),
-        ({"status": "dropped"}, "public.t was dropped"),
+        ({"status": "removed", "final_offsets": {0: 99}}, "later changes are missing"),
         ({"version": 99}, "needs a newer raftlog"),
     ],
 )
@@ -136,9 +136,13 @@ def test_latest_rows_that_are_wrong_are_refused(pipeline: Pipeline, admin: Admin
         ({"snapshot": Snapshot(9, end_offsets={0: 99})}, "is not complete"),
         ({"snapshot": Snapshot(9), "status": "dropped"}, "is not complete"),
         ({"difference": "rows were rewritten"}, "rows were rewritten"),
+        ({"status": "dropped"}, "public.t was dropped"),
+        ({"status": "renamed", "renamed_to": "public.u"}, "public.t is now public.u"),
     ):
         publish(pipeline, admin, **whole | changes)
         assert reason in pipeline.command(*count, status=1)
+        assert reason in pipeline.command(*count[:2], "--latest", count[-1], status=1)
+        assert reason in pipeline.command(*count, "--accept-loss")
         with pytest.raises(raftlog.ClientError, match=f"{reason}.*`until`"):
             latest_rows(pipeline)
         with pytest.warns(RuntimeWarning, match="public.t"):

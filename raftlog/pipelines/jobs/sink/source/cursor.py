@@ -106,6 +106,10 @@ class Cursor:
         self._end = self._end and topic
         self.first_ends = {}
 
+    def warn_of_hidden(self) -> None:
+        """Warn if the end of a single run is before an open transaction."""
+        self.client.warn_of_hidden([self._end or self.topic], self.events.warn)
+
     def starts(self) -> dict[int, int]:
         return {partition: each.start for partition, each in self.topic.offsets.items()}
 

@@ -267,6 +267,10 @@ def test_a_topic_without_its_first_records_causes_a_warning(table: Table, cluste
     client = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
     for deletion in client.delete_records([TopicPartition(table.topic, 0, 1)]).values():
         deletion.result()
+    if table.form == "latest":
+        with pytest.raises(raftlog.ClientError, match="its oldest records were deleted"):
+            table.follow()
+        return
     assert table.follow().values() == {2: 2}
     assert "its oldest records were deleted" in table.notes
 
