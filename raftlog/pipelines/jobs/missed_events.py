@@ -58,7 +58,7 @@ class EventGuard:
                 continue
             raw = chunk.batch
             raw = raw.filter((pc.field("partition") == number) & (pc.field("offset") >= start))
-            if self._is_captured(topic, raw) and self._may_be_compacted(topic, raw):
+            if self._may_be_compacted(topic, raw) and self._is_captured(topic, raw):
                 command = shell_command(
                     "raftlog", "configs", "get", "topic", names=[topic.name, HISTORY]
                 )
@@ -82,8 +82,8 @@ class EventGuard:
 
     def _is_captured(self, topic: Topic, raw: pa.RecordBatch) -> bool:
         """Events tell by their headers, also without the right to read the definitions."""
-        if raw["value"].null_count < len(raw):
-            return has_captured_records(raw)
+        if has_captured_records(raw):
+            return True
         try:
             return self._client.definitions.of(topic.name) is not None
         except Unreachable:

@@ -17,6 +17,7 @@ from typing import Any, Final
 import duckdb
 import pytest
 from command_line import Served, unique
+from confluent_kafka import Producer
 from starlette.testclient import TestClient
 
 from raftlog import Admin, Record
@@ -118,6 +119,21 @@ def test_a_download_shows_its_warnings_first(browser: TestClient, session: Sessi
     file = browser.get(html.unescape(link))
     assert "result-with-warnings.csv" in file.headers["Content-Disposition"]
     assert file.text == '"n"\r\n1\r\n'
+
+
+def test_the_page_names_an_open_transaction(browser: TestClient, session: Session) -> None:
+    topic = unique("sql")
+    with Admin(session.bootstrap_servers, timeout_s=60) as admin:
+        admin.create_topic(topic, partitions=1)
+        admin.produce(topic, [Record({"n": 1})])
+    producer = Producer({"bootstrap.servers": session.bootstrap_servers, "transactional.id": topic})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    producer.produce(topic, '{"n": 2}')
+    producer.flush(60)
+    page = run(browser, f'from "{topic}"')
+    producer.abort_transaction(60)
+    assert f"an open transaction hides the records of {topic}-0 from offset 1 on" in page
 
 
 def test_the_page_reads_no_file(browser: TestClient, tmp_path: Path) -> None:

@@ -80,6 +80,6 @@ class Readers(MemoryTopic):
 
     @contextmanager
     def _scanning(self):
-        has_versions = "raftlog.pipelines.tables.sql.engine.has_versions"
+        has_versions = "raftlog.pipelines.tables.changes.completeness.has_versions"
         with self._without_cluster(), mock.patch(has_versions, lambda *_: False):
             yield

@@ -259,7 +259,7 @@ def test_topics_are_joined_with_themselves_and_with_files(
 def test_the_condition_applies_to_the_latest_records(events: pa.Table) -> None:
     assert rows_of(
         "select count(*) c, count(*) filter (_offset < 100) old from events", "--latest", "events"
-    ) == [{"c": 21, "old": 0}]
+    ) == [{"c": 7, "old": 0}]
     assert rows_of("select n from events where _offset < 100", "--latest", "events") == []
 
 
@@ -445,7 +445,7 @@ def test_names_of_topics_get_advice_and_ignore_case(
         "needs double quotes"
         in run("sql", f"select * from {topic_with(name='my-orders')}", status=2)[1]
     )
-    assert rows_of("select count(*) c from Events", "--latest", "Events") == [{"c": 21}]
+    assert rows_of("select count(*) c from Events", "--latest", "Events") == [{"c": 7}]
 
 
 def test_records_that_do_not_fit_are_counted_even_if_the_condition_hides_them(
