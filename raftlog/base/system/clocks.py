@@ -10,7 +10,8 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import datetime
+from contextvars import ContextVar
+from datetime import datetime, tzinfo
 from functools import partial
 from typing import Final
 
@@ -72,12 +73,27 @@ def real_datetime_class() -> Iterator[None]:
         names["datetime"] = current
 
 
+_LOCAL_ZONE: Final[ContextVar[tzinfo | None]] = ContextVar("local zone", default=None)
+
+
+@contextmanager
+def as_local_zone(zone: tzinfo) -> Iterator[None]:
+    """Make `with_local_zone` attach this zone in the current thread, for a remote user's input."""
+    token = _LOCAL_ZONE.set(zone)
+    try:
+        yield
+    finally:
+        _LOCAL_ZONE.reset(token)
+
+
 def with_local_zone(moment: datetime) -> datetime:
     """Attach the machine's time zone to a naive datetime.
 
     Python can't look up the zone on the first and last days of its range, and on Windows only
     between 1970 and 3000. For such a date, the zone of a similar day is used.
     """
+    if (zone := _LOCAL_ZONE.get()) is not None:
+        return moment.replace(tzinfo=zone)
     if sys.platform == "win32" and not 1970 < moment.year < 3000:
         similar = moment.replace(year=1972)  # A leap year, so every date exists in it.
     elif moment.year in (datetime.min.year, datetime.max.year):

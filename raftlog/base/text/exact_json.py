@@ -28,7 +28,7 @@ SINGLE_DIGITS: Final = range(6, 10)  # Nine digits distinguish all 32-bit floats
 # Indenting may add this many bytes, plus BLANKS_PER_BYTE for each byte of the text.
 BLANKS_FREE: Final = 4096
 BLANKS_PER_BYTE: Final = 16
-WANTED_NUMBERS_MAX: Final = 256  # A filter compares each record with the same few texts.
+ESCAPES_KEPT_MAX: Final = 4096
 _SINGLE: Final = struct.Struct("<f")
 _STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"')
 _STEPS: Final = dict(zip(b"[{,]}", (1, 1, 0, -1, -1), strict=True))
@@ -36,6 +36,7 @@ _NO_SIGNS: Final = bytes(byte for byte in range(256) if byte not in _STEPS)
 _ESCAPE: Final = re.compile(
     r"\\(?:u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|.)"
 )
+_SHORT_ESCAPE: Final = re.compile(rb'\\(?:(["\\])|[nrt])')
 _ESCAPED_COLON: Final = re.compile(rb"\\u003[aA]")
 _FRACTION: Final = re.compile(r"(-?)(\d+)(?:\.(\d+))?(?:[eE]([+-]?\d+))?")
 
@@ -135,39 +136,8 @@ def text_of(value: Any) -> str:
     return (bytes(value) if isinstance(value, msgspec.Raw) else dumps(value)).decode()
 
 
-def is_equal(value: Any, text: str) -> bool:
-    """True if a value of `loads` is what the user wrote.
-
-    `10`, `10.0` and `1e1` are the same number.
-    """
-    if text_of(value) == text:
-        return True
-    return not isinstance(value, str) and order(value, text) == 0
-
-
-def order(value: Any, text: str) -> int | None:
-    """Compare a value of `loads` with what the user wrote.
-
-    Return -1 if the value is less, 0 if it is equal, 1 if it is greater, and None if the two can't
-    be compared. Numbers are compared numerically, also in strings, such as the cells of a CSV file.
-    Other strings are compared by their characters, which is right for dates.
-    """
-    found: int | Decimal | None
-    if type(value) is int:
-        found = value
-    elif isinstance(value, (str, msgspec.Raw)):
-        found = _number(text_of(value))
-    else:
-        return None
-    wanted = _wanted_number(text)
-    if found is not None and wanted is not None:
-        return (found > wanted) - (found < wanted)
-    if found is None and wanted is None and isinstance(value, str):
-        return (value > text) - (value < text)
-    return None
-
-
-def _number(text: str) -> Decimal | None:
+def number_in(text: str) -> Decimal | None:
+    """Return the number that a text spells, or None."""
     try:
         number = Decimal(text)
     except ArithmeticError:
@@ -175,15 +145,8 @@ def _number(text: str) -> Decimal | None:
     return None if number.is_nan() else number
 
 
-@lru_cache(WANTED_NUMBERS_MAX)
-def _wanted_number(text: str) -> int | Decimal | None:
-    """Like `_number`, but return a small whole number as an int, which is faster to compare."""
-    number = _number(text)
-    found = None if number is None else _as_int(number)
-    return number if found is None else found
-
-
-def _as_int(number: Decimal) -> int | None:
+def as_int(number: Decimal) -> int | None:
+    """Return a whole number of at most 64 bits as an int, or else None."""
     # Unlike `abs`, a comparison can't overflow.
     return int(number) if -WHOLE_MAX < number < WHOLE_MAX and number == int(number) else None
 
@@ -195,8 +158,8 @@ def whole(value: Any) -> Any:
     """
     if not isinstance(value, msgspec.Raw) or len(bytes(value)) >= DIGITS_MAX:
         return value
-    number = _number(text_of(value))
-    found = None if number is None else _as_int(number)
+    number = number_in(text_of(value))
+    found = None if number is None else as_int(number)
     return value if found is None else found
 
 
@@ -258,9 +221,22 @@ def indented(text: bytes) -> bytes:
     blanks = 2 * sum(depths)
     if blanks <= BLANKS_FREE + BLANKS_PER_BYTE * len(text):
         found = msgspec.json.format(text, indent=2)
-    if b"\\u" in found or b"\\/" in found:
-        return _ESCAPE.sub(_unescaped, found.decode()).encode()
-    return found
+    return with_fewest_escapes(found)
+
+
+def with_fewest_escapes(text: bytes) -> bytes:
+    r"""Return the same JSON with `é` for `\u00e9`, and `/` for `\/`. Raises ValueError."""
+    if b"\\u" in text or b"\\/" in text:
+        return _ESCAPE.sub(_unescaped, text.decode()).encode()
+    return text
+
+
+def without_escapes(text: bytes) -> bytes:
+    """Return a result of `with_fewest_escapes` as people read its strings, for a search.
+
+    Line breaks and tabs become spaces, so the result is still one line.
+    """
+    return _SHORT_ESCAPE.sub(lambda found: found[1] or b" ", text)
 
 
 def canonical(text: bytes | str) -> bytes:
@@ -295,7 +271,11 @@ def _shortest(digits: str) -> msgspec.Raw:
 
 def _unescaped(found: re.Match[str]) -> str:
     """Return the character of an escape, if JSON allows it without the escape."""
-    escape = found[0]
+    return _shortest_escape(found[0])
+
+
+@lru_cache(ESCAPES_KEPT_MAX)
+def _shortest_escape(escape: str) -> str:
     if not escape.startswith(("\\u", "\\/")):
         return escape
     character = json.loads(f'"{escape}"')

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.base.grouping import grouped
 from raftlog.base.ids import TopicPartition, format_uuid
+from raftlog.base.state_topics import BY_NAME, deletion_warning
 from raftlog.clients.admin.queries.offsets import known_bounds
 from raftlog.clients.connection.brokers import Brokers, leaders_or_errors
 from raftlog.clients.connection.errors import (
@@ -262,7 +263,8 @@ class TopicAdmin(Connected):
     def delete_topic(self, topic: str) -> None:
         """Delete a topic with all its records.
 
-        A RuntimeWarning names the topics that still have its delayed jobs.
+        A RuntimeWarning names the topics that still have its delayed jobs, and what is lost
+        with a topic such as `_schemas`.
 
         Args:
             topic: The name of the topic.
@@ -275,7 +277,8 @@ class TopicAdmin(Connected):
     def delete_topics(self, topics: Names, *, on_error: OnError[str] | None = None) -> list[str]:
         """Delete several topics with one request, and return the names of those that were deleted.
 
-        A RuntimeWarning names the topics that still have their delayed jobs.
+        A RuntimeWarning names the topics that still have their delayed jobs, and what is lost
+        with a topic such as `_schemas`.
 
         Args:
             topics: The names of the topics. They are never treated as patterns.
@@ -285,6 +288,9 @@ class TopicAdmin(Connected):
         Raises:
             NotFound: A topic does not exist.
         """
+        topics = names_of(topics, "topic")
+        for warning in filter(None, map(deletion_warning, BY_NAME.keys() & topics)):
+            warn_program(warning)
         return delete_topics(self._brokers, topics, on_error=on_error, warn=warn_program)
 
 

@@ -28,7 +28,7 @@ from raftlog.clients.connection.errors import InvalidArgument
 from .joining import COMMAND_CLIENT_ID, Joining, check_group
 from .librdkafka_producer.ignored_properties import warn_for_reader
 from .reading_notes import ReadingNotes
-from .record_reader.field_names import FieldNames
+from .record_reader.field_checks import FieldChecks
 from .record_reader.filters import compile_filter
 from .record_reader.ranges import Range, Wanted, find_range
 from .record_reader.reader import (
@@ -235,11 +235,11 @@ class Consumption:
         self._options = options
         self._brokers = brokers
         # Report mistakes in the arguments before waiting for the cluster.
-        names = FieldNames()
-        self._selection = _selection_of(options, names, note)
+        checks = _checks_of(options)
+        self._selection = _selection_of(options, checks, note)
         self._times_ms = _times_of(options)
         self._notes = ReadingNotes(
-            names,
+            checks,
             spell=options.behavior.spell,
             on_field=warn,
             on_transaction=note if options.read_committed else warn,
@@ -364,8 +364,14 @@ def _singly(records: Generator[Consumed]) -> Generator[Chunk]:
             yield [record]
 
 
+def _checks_of(options: ConsumeOptions) -> FieldChecks:
+    spell = options.behavior.spell
+    advice = f"Search text with {spell('grep')}, or decode schemas with {spell('registry')}"
+    return FieldChecks(without_json=advice, is_group=options.group is not None)
+
+
 def _selection_of(
-    options: ConsumeOptions, names: FieldNames, note: Callable[[str], None]
+    options: ConsumeOptions, checks: FieldChecks, note: Callable[[str], None]
 ) -> Selection:
     behavior = options.behavior
     is_wanted = compile_filter(
@@ -374,15 +380,15 @@ def _selection_of(
         where=options.where,
         note=note,
         spell=behavior.spell,
-        names=names,
+        checks=checks,
     )
     return Selection(
         is_wanted=is_wanted,
         count=options.count,
         follow=options.follow,
         batch_max=MESSAGES_PER_POLL_MAX if options.group is None else behavior.group_batch_max,
-        # A misspelt field must not make a group skip all records.
-        may_commit=lambda: not names.unseen or not names.record_count,
+        # A mistake in a condition must not make a group skip all records.
+        may_commit=lambda: not checks.has_mistake(),
     )
 
 

@@ -1,6 +1,6 @@
 """Says why `consume` may show fewer records than its user expects.
 
-The causes are a condition for a field that no record has, and an open transaction.
+The causes are a condition that can't match, and an open transaction.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from raftlog.base.text.display import counted
 from raftlog.base.text.spelling import Spelling, as_option
 from raftlog.clients.connection.errors import InvalidArgument
 
-from .record_reader.field_names import FieldNames
+from .record_reader.field_checks import FieldChecks
 
 # A reader that follows has no end. It reports a cause that has lasted this long.
 FIELD_PATIENCE_S: Final = 2.0
@@ -26,17 +26,18 @@ class ReadingNotes:
 
     def __init__(
         self,
-        names: FieldNames,
+        checks: FieldChecks,
         *,
         spell: Spelling,
         on_field: Callable[[str], None],
         on_transaction: Callable[[str], None],
     ) -> None:
-        self._names = names
+        self._checks = checks
         self._spell = spell
         self._on_field = on_field
         self._on_transaction = on_transaction
         self._field_due_s: float | None = None
+        self._has_warned = False
         self._transactions_due_s = 0.0
         self._hidden_before: Mapping[TopicPartition, int] = {}
 
@@ -47,11 +48,14 @@ class ReadingNotes:
         """
         now_s = monotonic_s()
         if self._field_due_s is None:
-            if self._names.record_count:
+            if self._checks.record_count:
                 self._field_due_s = now_s + FIELD_PATIENCE_S
         elif now_s >= self._field_due_s:
-            self._field_due_s = float("inf")
-            if problem := self._field_problem():
+            # Later records may show a mistake, at which a group stops committing.
+            is_mistake = self._checks.has_mistake()
+            self._field_due_s = float("inf") if is_mistake else now_s + FIELD_PATIENCE_S
+            if (is_mistake or not self._has_warned) and (problem := self._field_problem()):
+                self._has_warned = True
                 self._on_field(problem)
 
         if now_s >= self._transactions_due_s:
@@ -61,26 +65,31 @@ class ReadingNotes:
             self._note_transactions(lasting)
 
     def finish(self, hidden: Mapping[TopicPartition, int]) -> None:
-        """Report the causes at the end. Raises InvalidArgument for a field that no record had."""
+        """Report the causes at the end. Raises InvalidArgument for a mistake in a condition."""
         self._note_transactions(hidden)
         if problem := self._field_problem():
-            raise InvalidArgument(problem)
+            if self._checks.has_mistake():
+                raise InvalidArgument(problem)
+            self._on_field(problem)
 
     def _field_problem(self) -> str | None:
-        spell = self._spell
-        advice = f"Search text with {spell('grep')}, or decode schemas with {spell('registry')}"
-        problem = self._names.problem(without_json=advice)
-        return problem and f"{spell('where')}: {problem}"
+        finding = self._checks.finding()
+        return finding and f"{self._spell('where')}: {finding.text}"
 
     def _note_transactions(self, hidden: Mapping[TopicPartition, int]) -> None:
         if not hidden:
             return
-        key = min(hidden)
-        others = f", and in {counted(len(hidden) - 1, 'more partition')}" if len(hidden) > 1 else ""
         option = (
             "--isolation read-uncommitted" if self._spell is as_option else "read_committed=False"
         )
-        self._on_transaction(
-            f"an open transaction hides the records of {key} from offset {hidden[key]} on{others}; "
-            f"`raftlog transactions list` shows it, and {option} reads past it"
-        )
+        self._on_transaction(f"{transaction_note(hidden)}, and {option} reads past it")
+
+
+def transaction_note(hidden: Mapping[TopicPartition, int]) -> str:
+    """Return the note of any reader that ends at these offsets, before an open transaction."""
+    key = min(hidden)
+    others = f", and in {counted(len(hidden) - 1, 'more partition')}" if len(hidden) > 1 else ""
+    return (
+        f"an open transaction hides the records of {key} from offset {hidden[key]} on"
+        f"{others}; `raftlog transactions list` shows it"
+    )

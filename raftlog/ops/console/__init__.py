@@ -23,6 +23,7 @@ The pages:
     map/               the boxes of the pipeline's map, their rates and their problems
 Records:
     reading.py         reads one page of records
+    uncommitted.py     finds aborted records, and those behind an open transaction
     rows.py            keeps the parts of records that a list shows
     fields.py          the fields of JSON values as columns
     odd.py             finds records whose fields differ from the others

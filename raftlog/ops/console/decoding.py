@@ -86,14 +86,16 @@ async def has_schema(request: Request, topic: str) -> bool:
     )
 
 
-async def marks_of(request: Request, topic: str, formats: Iterable[SchemaId | str]) -> list[Mark]:
+async def marks_of(
+    request: Request, topic: str, formats: Iterable[SchemaId | str], *, part: str = "value"
+) -> list[Mark]:
     """Return labels for the most common of these schema ids and format names."""
     cluster = cluster_of(request)
 
     def ask(_brokers: Brokers, schema_id: SchemaId) -> Mark:
         try:
             registry = open_registry(cluster.session, request.app.state.registry)
-            kind, subject, version = registry.place_of(schema_id, f"{topic}-value")
+            kind, subject, version = registry.place_of(schema_id, f"{topic}-{part}")
         except ClientError:  # The user may read the records, but not the subject.
             return Mark(f"schema {schema_id}")
         return Mark(KINDS.get(kind, kind), subject, version)
@@ -103,5 +105,7 @@ async def marks_of(request: Request, topic: str, formats: Iterable[SchemaId | st
         if isinstance(each, str):
             marks.append(Mark(each))
         else:
-            marks.append(await cluster.known(("mark", topic, each), ask, each, fresh_s=FRESH_S))
+            marks.append(
+                await cluster.known(("mark", topic, part, each), ask, each, fresh_s=FRESH_S)
+            )
     return marks

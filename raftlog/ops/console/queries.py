@@ -43,7 +43,7 @@ ADVICE: Final = "narrow it with a condition on _timestamp, or run it with `raftl
 # proxies.
 INHERITED: Final = re.compile(
     r"(PYTHON|LD_|DYLD_|LC_|XDG_|SSL_|OPENSSL_|KRB5|GSS|PROCESSOR_).*|.*_PROXY"
-    r"|PATH|HOME|LANG|TZ|TZDIR|TMPDIR|TE?MP|USER|USERNAME|USERPROFILE"
+    r"|PATH|HOME|LANG|TZDIR|TMPDIR|TE?MP|USER|USERNAME|USERPROFILE"
     r"|(LOCAL)?APPDATA|PROGRAMDATA|SYSTEMROOT|SYSTEMDRIVE|WINDIR",
     re.IGNORECASE,
 )
@@ -205,6 +205,7 @@ def _run(job: Job, abandoned: threading.Event) -> Result:
     # With -P, it imports nothing from the working directory.
     command = [sys.executable, "-P", "-m", f"{__package__}.query_process"]
     environment = {name: value for name, value in os.environ.items() if INHERITED.fullmatch(name)}
+    environment["TZ"] = "UTC"  # As on the other pages. Users can't know the zone of the server.
     try:
         process = start_child(
             command,

@@ -1,7 +1,8 @@
 """Reads one page of records from several partitions, merged by their timestamps.
 
 Each partition is read in steps of some offsets, from its newest or its oldest end. The next record
-of the page is chosen once the next record of every partition is known, or the time is up.
+of the page is chosen once the next record of every partition is known. If the time is up
+before that, the page is unfinished, and a later call continues it.
 
 The position of a page is a set of offsets, not a time. So the next page neither repeats nor skips a
 record, even if the timestamps in a partition are out of order.
@@ -11,8 +12,10 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from heapq import merge
+from itertools import islice
+from typing import Any, Final, NamedTuple
 
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.offsets import OFFSET_MAX
@@ -42,12 +45,17 @@ class Found(NamedTuple):
 
     `rest` has the offset range that is left for later pages in each partition. `searched` counts
     all records that were read, and `size_bytes` only those of the page.
+
+    `is_unfinished` is true if the time was up before the page was full. `unplaced` then has the
+    wanted records before which an unread one may belong. They are a part of `rest`.
     """
 
     records: list[Consumed]
     rest: dict[TopicPartition, tuple[int, int]]
     searched: int
     size_bytes: int
+    is_unfinished: bool = False
+    unplaced: Sequence[Consumed] = ()
 
     @property
     def is_complete(self) -> bool:
@@ -68,11 +76,17 @@ class Lane(Unread):
 
     def order(self) -> tuple[int, int]:
         """Return the sort key of the next record. The lane with the greatest key comes first."""
-        record = self.found[0]
-        time_ms = record.timestamp_ms or 0
-        if self.is_newest_first:
-            return time_ms, record.partition
-        return -time_ms, -record.partition
+        time_ms, partition = _time_and_partition(self.found[0])
+        return (time_ms, partition) if self.is_newest_first else (-time_ms, -partition)
+
+    def keep(self, count: int) -> None:
+        """Keep only the next `count` records in memory. The others count as unread again."""
+        while len(self.found) > count:
+            offset = self.found.pop().offset
+            if self.is_newest_first:
+                self.end = offset + 1
+            else:
+                self.start = offset
 
     def rest(self) -> tuple[int, int]:
         """Return the offset range that is left, including records that are not on the page."""
@@ -82,6 +96,10 @@ class Lane(Unread):
         if self.is_newest_first:
             return self.start, next_offset + 1
         return next_offset, self.end
+
+
+def _time_and_partition(record: Consumed) -> tuple[int, int]:
+    return record.timestamp_ms or 0, record.partition
 
 
 class _Preparer:
@@ -122,114 +140,153 @@ class _Preparer:
         return record if self._shorten is None else self._shorten(record)
 
 
-def read_page(
-    session: Session,
-    bounds: Bounds,
-    *,
-    count: int,
-    is_newest_first: bool,
-    times_ms: range | None = None,
-    is_wanted: Callable[[Consumed], bool] | None = None,
-    decode: Callable[[Consumed], Consumed] | None = None,
-    shorten: Callable[[Consumed], Consumed] | None = None,
-    is_committed: bool = False,
-    on_skipped: Callable[[Skipped], object] | None = None,
-    seconds: float,
-    may_exceed: bool = False,
-) -> Found:
-    """Read the first `count` wanted records within `bounds` whose timestamps are in `times_ms`.
+class PageReader:
+    """Reads the first `count` wanted records within `bounds` whose timestamps are in `times_ms`.
 
-    After `seconds`, it returns what it has found. `decode` converts a record before the filter sees
-    it. `shorten` converts it before it is kept, because large records would fill the memory. With
-    `on_skipped`, damaged records are reported to it and skipped. With `may_exceed`, the page also
-    gets the following records that were read anyway. Raises ClientError.
+    `decode` converts a record before the filter sees it. `shorten` converts it before it is kept,
+    because large records would fill the memory. With `on_skipped`, damaged records are reported to
+    it and skipped. With `may_exceed`, the page also gets the following records that were read
+    anyway.
     """
-    deadline_s = time.monotonic() + seconds
-    step = max(STEP_MIN, 2 * count // max(len(bounds), 1)) if is_wanted is None else STEP_OF_SEARCH
-    lanes = {
-        key: Lane(start, end, is_newest_first=is_newest_first)
-        for key, (start, end) in bounds.items()
-    }
-    records: list[Consumed] = []
-    searched = 0
-    page_bytes = 0
-    step_max = STEP_MAX
-    prepare = _Preparer(
-        times_ms=times_ms, is_wanted=is_wanted, decode=decode, shorten=shorten
-    ).prepare
 
-    with Brokers(session) as brokers:
-        while (len(records) < count or may_exceed) and page_bytes < PAGE_BYTES_MAX:
-            waiting = {key: lane for key, lane in lanes.items() if lane.is_waiting}
-            if waiting and len(records) >= count:
-                break
-            started_s = time.monotonic()
-            # If all steps so far were too large, continue past the deadline to make progress.
-            must_retry = step_max < STEP_MAX and not searched
-            if waiting and (started_s < deadline_s or must_retry):
-                read = read_step(
-                    brokers,
-                    waiting,
-                    step,
-                    prepare,
-                    is_committed=is_committed,
-                    on_skipped=on_skipped,
-                )
-                if read is None:
-                    step = step_max = max(1, step // STEP_GROWTH**2)
-                else:
-                    searched += read
-                    step = min(next_step(step, seconds=time.monotonic() - started_s), step_max)
-                continue
+    def __init__(
+        self,
+        bounds: Bounds,
+        *,
+        count: int,
+        is_newest_first: bool,
+        times_ms: range | None = None,
+        is_wanted: Callable[[Consumed], bool] | None = None,
+        decode: Callable[[Consumed], Consumed] | None = None,
+        shorten: Callable[[Consumed], Consumed] | None = None,
+        is_committed: bool = False,
+        on_skipped: Callable[[Skipped], object] | None = None,
+        may_exceed: bool = False,
+    ) -> None:
+        self._count = count
+        self._is_newest_first = is_newest_first
+        self._is_committed = is_committed
+        self._on_skipped = on_skipped
+        self._may_exceed = may_exceed
+        self._prepare = _Preparer(
+            times_ms=times_ms, is_wanted=is_wanted, decode=decode, shorten=shorten
+        ).prepare
+        self._lanes = {
+            key: Lane(start, end, is_newest_first=is_newest_first)
+            for key, (start, end) in bounds.items()
+        }
+        share = max(STEP_MIN, 2 * count // max(len(bounds), 1))
+        self._step = share if is_wanted is None else STEP_OF_SEARCH
+        self._step_max = STEP_MAX
+        self._records: list[Consumed] = []
+        self._searched = 0
+        self._size_bytes = 0
 
-            ready = [lane for lane in lanes.values() if lane.found]
-            if not ready:
-                break
-            # Which lanes wait and which are ready changes only when one of them runs empty.
-            while page_bytes < PAGE_BYTES_MAX:
-                found = (max(ready, key=Lane.order) if len(ready) > 1 else ready[0]).found
-                records.append(found.popleft())
-                page_bytes += size_of(records[-1])
-                if not found or len(records) == count:
+    def read(self, session: Session, *, seconds: float, keeps_order: bool = True) -> Found:
+        """Continue the page for about this time, and return all that it has so far.
+
+        Without `keeps_order`, the records that have no place yet are added when the time is up.
+        Raises ClientError. The page can be continued after that, too.
+        """
+        deadline_s = time.monotonic() + seconds
+        has_advanced = False  # Each call makes progress, however slow the cluster is.
+        with Brokers(session) as brokers:
+            while self._has_room(may_exceed=self._may_exceed):
+                waiting = {key: lane for key, lane in self._lanes.items() if lane.is_waiting}
+                is_late = has_advanced and time.monotonic() >= deadline_s
+                if waiting and not self._has_room():
                     break
-    return Found(records, {key: lane.rest() for key, lane in lanes.items()}, searched, page_bytes)
+                if waiting and not is_late:
+                    has_advanced |= self._read_step(brokers, waiting)
+                elif waiting and keeps_order:
+                    return self._unfinished()
+                elif not self._place_next():
+                    break
+        return self._found()
+
+    def _has_room(self, *, may_exceed: bool = False) -> bool:
+        is_short = may_exceed or len(self._records) < self._count
+        return is_short and self._size_bytes < PAGE_BYTES_MAX
+
+    def _read_step(self, brokers: Brokers, lanes: Mapping[TopicPartition, Lane]) -> bool:
+        """Read the next offsets of some lanes. Return False if the step was too large."""
+        started_s = time.monotonic()
+        before = {key: (lane.start, lane.end) for key, lane in lanes.items()}
+        windows = {key: lane.next_window(self._step) for key, lane in lanes.items()}
+        records = read_windows(
+            brokers, windows, is_committed=self._is_committed, on_skipped=self._on_skipped
+        )
+        count = None
+        try:
+            count = self._fill(lanes, records)
+        finally:
+            if count is None:  # Undo the step, also after an error.
+                for key, lane in lanes.items():
+                    lane.start, lane.end = before[key]
+                    lane.found.clear()
+
+        if count is None:
+            self._step = self._step_max = max(1, self._step // STEP_GROWTH**2)
+            return False
+        self._searched += count
+        took_s = time.monotonic() - started_s
+        self._step = min(next_step(self._step, seconds=took_s), self._step_max)
+        return True
+
+    def _fill(
+        self, lanes: Mapping[TopicPartition, Lane], records: Iterable[Consumed]
+    ) -> int | None:
+        """Give each lane its wanted records. Return how many were read, or None if too large."""
+        # A plain pair equals a TopicPartition, and is faster to create for each record.
+        lanes_by_place: Mapping[tuple[str, int], Lane] = dict(lanes.items())
+        prepare = self._prepare
+        count = 0
+        size_bytes = 0
+        for record in records:
+            count += 1
+            size_bytes += size_of(record)
+            # A step of one offset can't shrink, so it is always accepted.
+            if size_bytes > STEP_BYTES_MAX and self._step > 1:
+                return None
+            if (shown := prepare(record)) is not None:
+                lane = lanes_by_place[record.topic, record.partition]
+                if lane.is_newest_first:
+                    lane.found.appendleft(shown)
+                else:
+                    lane.found.append(shown)
+        return count
+
+    def _place_next(self) -> bool:
+        """Move records to the page until a lane runs empty. Return False if no lane has any."""
+        ready = [lane for lane in self._lanes.values() if lane.found]
+        records = self._records
+        while ready and self._size_bytes < PAGE_BYTES_MAX:
+            found = (max(ready, key=Lane.order) if len(ready) > 1 else ready[0]).found
+            records.append(found.popleft())
+            self._size_bytes += size_of(records[-1])
+            if not found or len(records) == self._count:
+                break
+        return bool(ready)
+
+    def _unfinished(self) -> Found:
+        room = self._count - len(self._records)
+        for lane in self._lanes.values():
+            lane.keep(room)
+        waiting = (lane.found for lane in self._lanes.values())
+        merged = merge(*waiting, key=_time_and_partition, reverse=self._is_newest_first)
+        return self._found()._replace(is_unfinished=True, unplaced=list(islice(merged, room)))
+
+    def _found(self) -> Found:
+        rest = {key: lane.rest() for key, lane in self._lanes.items()}
+        return Found(list(self._records), rest, self._searched, self._size_bytes)
 
 
-def read_step(
-    brokers: Brokers,
-    lanes: Mapping[TopicPartition, Lane],
-    step: int,
-    prepare: Callable[[Consumed], Consumed | None],
-    *,
-    is_committed: bool,
-    on_skipped: Callable[[Skipped], object] | None,
-) -> int | None:
-    """Read the next offsets of some lanes.
+def read_page(session: Session, bounds: Bounds, *, seconds: float, **options: Any) -> Found:
+    """Read a page that is not continued, with the options of `PageReader`.
 
-    Return the number of records, or None if they are too large and nothing has changed.
+    If the time is too short, the records may be out of order. Raises ClientError.
     """
-    before = {key: (lane.start, lane.end) for key, lane in lanes.items()}
-    # A plain pair equals a TopicPartition, and is faster to create for each record.
-    lanes_by_place: Mapping[tuple[str, int], Lane] = dict(lanes.items())
-    count = 0
-    size_bytes = 0
-    windows = {key: lane.next_window(step) for key, lane in lanes.items()}
-    for record in read_windows(brokers, windows, is_committed=is_committed, on_skipped=on_skipped):
-        count += 1
-        size_bytes += size_of(record)
-        # Undo the step. A step of one offset can't shrink, so it is always accepted.
-        if size_bytes > STEP_BYTES_MAX and step > 1:
-            for key, lane in lanes.items():
-                lane.start, lane.end = before[key]
-                lane.found.clear()
-            return None
-        if (shown := prepare(record)) is not None:
-            lane = lanes_by_place[record.topic, record.partition]
-            if lane.is_newest_first:
-                lane.found.appendleft(shown)
-            else:
-                lane.found.append(shown)
-    return count
+    return PageReader(bounds, **options).read(session, seconds=seconds, keeps_order=False)
 
 
 def next_step(step: int, *, seconds: float) -> int:

@@ -23,8 +23,9 @@ BASE64: Final = "base64:"
 COMPACT: Final = "compact"
 ONE_LINE: Final = "line"
 INDENTS: Final = {COMPACT: -1, ONE_LINE: 0}
-# A header whose name is a JSON string: the name, and the rest of the line.
-QUOTED_HEADER: Final = re.compile(r'\s*("(?:[^"\\]|\\.)*")\s*(:.*)?')
+# A header whose name is a JSON string: the name, the separator and the value.
+QUOTED_HEADER: Final = re.compile(r'\s*("(?:[^"\\]|\\.)*")\s*(?:([:=])(.*))?')
+BARE_HEADER: Final = re.compile(r"([^:=]*)(?:([:=])(.*))?", re.DOTALL)
 # The fields that together describe the value.
 VALUE_FIELDS: Final = ("value", "value_base64", "no_value", "as_typed")
 
@@ -117,7 +118,7 @@ def line_of_header(name: str, value: bytes | None) -> str:
 
     A name that would be read in another way is written as a JSON string.
     """
-    if not name or name != name.strip() or not name.isprintable() or ":" in name or '"' in name:
+    if not name or name != name.strip() or not name.isprintable() or set(name) & set(':="'):
         name = json.dumps(name, ensure_ascii=not name.isprintable())
     if value is None:
         return name
@@ -132,16 +133,18 @@ def line_of_header(name: str, value: bytes | None) -> str:
 
 
 def header_of_line(line: str) -> tuple[str, bytes | None]:
-    """Parse a line that `line_of_header` writes. Raises InvalidArgument."""
+    """Parse a line that `line_of_header` writes, or `name=value`. Raises InvalidArgument."""
     problem = InvalidArgument(f'the header {line!r} is not like name: value, or "na:me": value')
     if quoted := QUOTED_HEADER.fullmatch(line):
         try:
             name = json.loads(quoted[1])
         except ValueError:
             raise problem from None
-        _, separator, value = (part.strip() for part in (quoted[2] or "").partition(":"))
+        separator, value = quoted[2], (quoted[3] or "").strip()
     else:
-        name, separator, value = (part.strip() for part in line.partition(":"))
+        bare = BARE_HEADER.fullmatch(line)
+        assert bare is not None  # The pattern matches any text.
+        name, separator, value = (part.strip() for part in bare.groups(default=""))
         if not name or name.startswith('"'):
             raise problem
     if not separator:

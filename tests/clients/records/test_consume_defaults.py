@@ -186,10 +186,10 @@ def test_a_field_that_no_record_has(
         "stauts!=paid": "no field 'stauts' in the 3 records read; did you mean 'status'?",
         "Status=paid": "did you mean 'status'?",
         "first_name=Ann": "did you mean 'user.first_name'?",
-        "zip=1": "the fields are status, user, user.first_name, rare",
     }.items():
         words = "--where", "status=lost", "--where", condition
         assert advice in consume(cluster, name, *words, status=2)[1]
+    assert "the fields are status, user, user." in consume(cluster, name, "--where", "zip=1")[1]
     assert consume(cluster, name, "--where", "status=lost") == ([], "")
     assert consume(cluster, name, "--key", "paid", "--where", "rare=1") == ([], "")
 
@@ -205,6 +205,17 @@ def test_a_field_that_no_record_has(
         following(cluster, name, UntilWarning(), where=["stauts=a"], from_beginning=True) as found,
     ):
         next(found)
+
+
+@pytest.mark.parametrize(
+    ("where", "status"), [("error=timeout", 0), ("failed=timeout", 0), ("failed=True", 2)]
+)
+def test_a_group_passes_a_quiet_interval_but_no_mistake(
+    cluster: Cluster, admin: Admin, name: str, where: str, status: int
+) -> None:
+    admin.produce(name, ['{"order": 1, "failed": false}'] * 3)
+    assert consume(cluster, name, "--group", name, "--where", where, status=status)[0] == []
+    assert cluster.committed(name) == {(name, 0): 0 if status else 3}
 
 
 @pytest.mark.parametrize("from_beginning", [False, True])

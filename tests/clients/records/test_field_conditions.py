@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+from datetime import UTC
 
 import pytest
 
 from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.records.record_reader.field_checks import FieldChecks
 from raftlog.clients.records.record_reader.filters import compile_filter
 from raftlog.clients.records.text.record_types import Consumed
 
@@ -18,7 +20,7 @@ VALUES = [
 
 
 def selected(*where: str, values: list[dict[str, object]] = VALUES) -> list[int]:
-    is_wanted = compile_filter(key=None, grep=None, where=where)
+    is_wanted = compile_filter(key=None, grep=None, where=where, zone=UTC)
     return [
         offset
         for offset, value in enumerate(values)
@@ -72,6 +74,72 @@ def test_conditions_select_what_they_say(where: str, offsets: list[int]) -> None
 def test_numbers_are_compared_exactly(where: str, offsets: list[int]) -> None:
     values: list[dict[str, object]] = [{"n": each} for each in (0, 1, 1.0, True, "1.0", 2**64 + 1)]
     assert selected(where, values=values) == offsets
+
+
+@pytest.mark.parametrize(
+    "field",
+    [
+        "2027-01-09T10:00:00Z",
+        "2027-01-09 10:00",
+        "2027-01-09T12:00:00.000+02:00",
+        "2027-01-09T05:00:00-0500",
+        "2027-01-09T11:00:00+01:00[Europe/Paris]",
+        "2027-01-09 11:00:00 +0100 CET",
+        "Sat, 09 Jan 2027 10:00:00 GMT",
+        "09.01.2027 10:00",
+        1_799_488_800,
+        1_799_488_800.0,
+        1_799_488_800_000_000_000,
+    ],
+)
+def test_times_are_compared_as_times(field: object) -> None:
+    values: list[dict[str, object]] = [{"at": field}]
+    for where in (
+        "at=2027-01-09 10:00",
+        "at>2027-01-09 9:59",
+        "at<2027-01-09T10:00:00.000000001Z",
+        "at>2027-01-09T11:30+02:00",
+        "at>=2027-01 and at<2027-02",
+        "at>-10000d",
+    ):
+        assert selected(where, values=values) == [0], where
+    for where in ("at>2027-01-09 10:00", "at!=2027-01-09T10:00:00.0Z", "at<-10000d"):
+        assert selected(where, values=values) == [], where
+
+
+@pytest.mark.parametrize(
+    ("where", "value", "is_mistake"),
+    [
+        ("error=x", {"order": 1, "err_count": 0}, False),
+        ("user.error=x", {"user": {"email": "a"}}, False),
+        ("error.code=1", {"error": None}, False),
+        ("lines.1.price>1", {"lines": [{"price": 1}]}, False),
+        ("error=x", {}, False),
+        ("n!=x", {"n": 1}, False),
+        ("userId=1", {"user_id": 1}, True),
+        ("usr.id=1", {"user": {"id": 1}}, True),
+        ("n=x", {"n": 1}, True),
+        ("n>5", {"n": "1,200"}, True),
+        ("ok>false", {"ok": True}, True),
+        ("at>soon", {"at": "2027-01-09T10:00:00Z"}, True),
+        ("at>2027-13-01", {"at": "2027-01-09T10:00:00Z"}, True),
+        ("at=2027-01-09", {"at": "2027-01-09T10:00:00Z"}, True),
+        ("day=2027-01-08", {"day": "2027-01-09"}, None),
+        ("n>5", {"n": None}, None),
+        ("n=null", {"n": 1}, None),
+        ("s=True", {"s": "False"}, None),
+        ("s>now", {"s": "a"}, None),
+    ],
+)
+def test_only_a_likely_mistake_is_refused(
+    where: str, value: object, is_mistake: bool | None
+) -> None:
+    """None stands for a condition that gets no warning either."""
+    checks = FieldChecks()
+    is_wanted = compile_filter(key=None, grep=None, where=[where], checks=checks)
+    is_wanted(Consumed("t", 0, 0, 0, None, json.dumps(value).encode(), []))
+    finding = checks.finding()
+    assert (finding and finding.is_mistake) is is_mistake
 
 
 def test_each_repeated_condition_must_be_met() -> None:

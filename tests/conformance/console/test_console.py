@@ -314,7 +314,7 @@ def test_records_with_a_schema(admin_cluster: Served, topic: str) -> None:
                 data={"value": '{"id": "x"}', "encode": "on"},
             )
             assert refused.status_code == 400
-            assert "does not fit schema" in refused.text
+            assert "the value does not fit schema" in refused.text
 
 
 def test_the_schemas_of_the_cluster(admin_cluster: Served, topic: str) -> None:
@@ -328,12 +328,16 @@ def test_the_schemas_of_the_cluster(admin_cluster: Served, topic: str) -> None:
         TestClient(make_app(session, registry="local"), base_url=BASE) as browser,
     ):
         client = SchemaRegistryClient({"url": start_registry(session)})
-        assert 'name="encode"' not in browser.get(f"/topics/{unique('plain')}/send").text, (
-            "there is no schema to encode with"
-        )
+        plain = unique("plain")
+        assert browser.get(f"/topics/{plain}/send").status_code == 404
+        browser.post("/create-topic", data={"name": plain})
+        form = browser.get(f"/topics/{plain}/send").raise_for_status().text
+        assert 'name="encode"' not in form, "there is no schema to encode with"
         for schema in schemas:
             client.register_schema(f"{topic}-value", Schema(json.dumps(schema), "AVRO"))
         assert 'name="encode"' in browser.get(f"/topics/{topic}/send").text
+        sent = browser.post(f"/topics/{topic}/send", data={"value": '{"id": 1}', "encode": "on"})
+        assert f"/schemas/{topic}-value?version=2" in sent.text
         assert f"/schemas/{topic}-value" in browser.get("/schemas", params={"search": topic}).text
         newest, oldest = (
             browser.get(f"/schemas/{topic}-value{version}").text for version in ("", "?version=1")

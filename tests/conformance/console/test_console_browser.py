@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 import pytest
-from browsing import buttons, complete, inputs, old_state, sessions, unchanged
+from browsing import buttons, complete, failover, inputs, old_state, sessions, unchanged
 from browsing.pages import TIMEOUT_MS, opened_page, press, serving
 from command_line import unique
 from confluent_kafka import Consumer, Producer
@@ -58,6 +58,9 @@ def page(browser: Browser, address: str) -> Iterator[Page]:
 
 
 class TestComplete(complete.Checks): ...
+
+
+class TestFailover(failover.Checks): ...
 
 
 class TestUnchanged(unchanged.Checks): ...

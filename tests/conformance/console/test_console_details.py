@@ -20,6 +20,7 @@ from starlette.testclient import TestClient
 from raftlog import Admin, Record, work
 from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.connection.session import Session
+from raftlog.clients.records.record_reader import ranges
 from raftlog.clients.registry.embedded import start_registry, stopping_registries
 from raftlog.ops.console.differences import Line, differences
 from raftlog.ops.console.server import make_app
@@ -101,8 +102,9 @@ def test_fields_are_columns_that_can_be_chosen(
 
 
 def test_an_export_has_only_committed_records(
-    browser: TestClient, admin: Admin, session: Session, topic: str
+    browser: TestClient, admin: Admin, session: Session, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(ranges, "TRANSACTION_WAIT_S", 0)
     admin.produce(topic, ['{"n": "kept"}'])
     producer = Producer({"bootstrap.servers": session.bootstrap_servers, "transactional.id": topic})
     producer.init_transactions(60)
@@ -113,9 +115,12 @@ def test_an_export_has_only_committed_records(
         producer.begin_transaction()
         producer.produce(topic, json.dumps({"n": value}))
         assert producer.flush(60) == 0
-        assert value not in browser.get(f"/topics/{topic}/export.jsonl").text
+        assert value not in browser.get(f"/topics/{topic}/export.jsonl?anyway=1").text
         end(60)
-    wait_for(lambda: "committed" in browser.get(f"/topics/{topic}/export.jsonl").text, "the commit")
+    wait_for(
+        lambda: "committed" in browser.get(f"/topics/{topic}/export.jsonl?anyway=1").text,
+        "the commit",
+    )
     for start in ("oldest", "newest"):
         text = browser.get(f"/topics/{topic}/columns.csv?column=n&from={start}").text
         assert sorted(row["n"] for row in csv.DictReader(io.StringIO(text))) == [

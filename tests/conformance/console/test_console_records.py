@@ -14,6 +14,7 @@ from confluent_kafka import Producer
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from registries import small_registry
 from starlette.testclient import TestClient
+from zones import in_japan  # noqa: F401
 
 from raftlog import Admin, Reject, work
 from raftlog.clients.connection.session import Session
@@ -277,3 +278,42 @@ def test_a_misspelt_field_is_named(browser: TestClient, cli: CommandLine, topic:
     write(cli, topic, b'{"status": "paid"}')
     assert "did you mean" in browser.get(f"/topics/{topic}", params={"where": "stauts=a"}).text
     assert "no field" not in browser.get(f"/topics/{topic}", params={"where": "status=a"}).text
+
+
+@pytest.mark.usefixtures("in_japan")
+def test_send_speaks_of_the_record_and_its_own_schema(
+    browser: TestClient, cli: CommandLine, registry: str, topic: str
+) -> None:
+    at = {"name": "at", "type": {"type": "long", "logicalType": "timestamp-millis"}}
+    first, _ = (
+        registered(registry, f"{topic}-value", {"type": "record", "name": "T", "fields": fields})
+        for fields in ([at], [at, {"name": "n", "type": "int", "default": 0}])
+    )
+    write(cli, topic, first + b"\0")
+    address = f"/topics/{topic}/send?like=0/0"
+    refused = browser.post(address, data={"value": '{"at": []}', "encode": "on"}).text
+    assert f"the value does not fit schema {int.from_bytes(first)}" in refused
+
+    sent = browser.post(address, data={"value": '{"at": "2026-01-31 12:00"}', "encode": "on"})
+    assert "2026-01-31T12:00:00" in sent.text
+
+    cli("topics", "alter", topic, "--config", "max.message.bytes=100")
+    too_large = browser.post(f"/topics/{topic}/send", data={"value": "x" * 5000})
+    assert too_large.status_code == 400
+    assert "1 sent" not in too_large.text
+
+
+def test_a_wrong_duration_is_refused_with_the_units(browser: TestClient, topic: str) -> None:
+    setting = {"name": "retention.ms", "value": "abc"}
+    assert "such as 1d" in browser.post(f"/topics/{topic}/settings", data=setting).text
+
+
+def test_deleting_the_schemas_names_what_is_lost() -> None:
+    loss = "could never be decoded again"
+    with Cluster(1) as cluster, Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+        admin.create_topic("_schemas", partitions=1)
+        app = make_app(Session(cluster.bootstrap_servers, timeout_s=60))
+        with TestClient(app, base_url=BASE) as browser:
+            assert loss in browser.get("/topics/_schemas/settings").text
+        with pytest.warns(RuntimeWarning, match=loss):
+            admin.delete_topic("_schemas")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import html
 import json
 import re
-import time
 from codecs import BOM_UTF8
 from collections.abc import Iterator
 from typing import Final
@@ -14,13 +13,19 @@ import pytest
 from command_line import TIMEOUT_S, Served, unique
 from confluent_kafka import Producer
 from starlette.testclient import TestClient
+from zones import in_japan  # noqa: F401
 
+from raftlog import Admin, Record
 from raftlog.clients.connection.session import Session
+from raftlog.clients.records.record_reader import ranges
 from raftlog.ops.console import csv_files
+from raftlog.ops.console.pages import records
 from raftlog.ops.console.server import make_app
 from raftlog.ops.console.typed_times import parse_typed_time
+from tests.waiting import eventually
 
 NOON_MS: Final = 1_769_860_800_000  # 2026-01-31T12:00:00Z.
+FOR_EVER: Final = {"retention.ms": -1}
 COUNT: Final = 200
 LATE: Final = 190  # This record has the time of the record 30.
 
@@ -48,17 +53,6 @@ def path(admin_cluster: Served, browser: TestClient) -> str:
         )
     assert producer.flush(TIMEOUT_S) == 0
     return f"/topics/{topic}"
-
-
-@pytest.fixture
-def in_japan() -> Iterator[None]:
-    if not hasattr(time, "tzset"):
-        pytest.skip("the time zone of a process can't be changed")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("TZ", "JST-9")
-        time.tzset()
-        yield
-    time.tzset()
 
 
 def exported(browser: TestClient, path: str, query: str) -> list[int]:
@@ -142,3 +136,113 @@ def test_unclear_input_is_refused(browser: TestClient, path: str, query: str, pr
     answer = browser.get(path + query)
     assert answer.status_code == 400
     assert problem in answer.text
+
+
+def places_in(page: str) -> list[tuple[int, int]]:
+    return [(int(a), int(b)) for a, b in re.findall(r'<tr id="r(\d+)-(\d+)"', page)]
+
+
+def linked_page(browser: TestClient, path: str, page: str, link: str) -> str:
+    (query,) = re.findall(f'<a href="([^"]+)">{link}<', page)
+    return browser.get(path + html.unescape(query)).raise_for_status().text
+
+
+@pytest.fixture
+def admin(admin_cluster: Served) -> Iterator[Admin]:
+    with Admin(admin_cluster.bootstrap_servers, timeout_s=60) as opened:
+        yield opened
+
+
+@pytest.mark.parametrize(
+    ("query", "away", "back"), [("", "Older", "Newer"), ("?from=oldest", "Newer", "Older")]
+)
+def test_the_way_back_leads_to_the_same_page(
+    browser: TestClient, path: str, query: str, away: str, back: str
+) -> None:
+    first = browser.get(path + query).text
+    again = linked_page(browser, path, linked_page(browser, path, first, away), back)
+    assert places_in(again) == places_in(first)
+    assert ('id="live"' in again) == ('id="live"' in first)
+
+
+def test_the_time_limit_of_a_search_does_not_change_its_result(
+    browser: TestClient, admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admin.create_topic(topic := unique("limit"), partitions=3, configs=FOR_EVER)
+    path = f"/topics/{topic}"
+    old = [Record("match", partition=2, timestamp_ms=NOON_MS - 60 + n) for n in range(60)]
+    new = [
+        Record("x" if n % 101 else "match", partition=n % 2, timestamp_ms=NOON_MS + n)
+        for n in range(7000)
+    ]
+    admin.produce(topic, old + new)
+    matches = [(2, n) for n in range(60)] + [(n % 2, n // 2) for n in range(0, 7000, 101)]
+    monkeypatch.setattr(records, "SEARCH_S", 0)
+
+    page = browser.get(f"{path}?text=match").text
+    assert "has not finished" in page
+    while "has not finished" in page:
+        assert places_in(page) == matches[::-1][: len(places_in(page))]
+        page = linked_page(browser, path, page, "Continue")
+    assert places_in(page) == matches[::-1][:50]
+
+    for count, expected in (("50", matches[-50:]), ("", matches)):
+        lines = browser.get(f"{path}/export.jsonl?text=match&count={count}").text.splitlines()
+        assert [(each["partition"], each["offset"]) for each in map(json.loads, lines)] == expected
+
+
+def test_records_that_are_not_committed_are_marked(
+    browser: TestClient, admin: Admin, admin_cluster: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admin.create_topic(topic := unique("marks"), partitions=1)
+    path = f"/topics/{topic}"
+    settings = {"bootstrap.servers": admin_cluster.bootstrap_servers, "transactional.id": topic}
+    producer = Producer(settings)
+    producer.init_transactions(TIMEOUT_S)
+    for end in (producer.commit_transaction, producer.abort_transaction, lambda _timeout_s: None):
+        producer.begin_transaction()
+        producer.produce(topic, "v")
+        assert producer.flush(TIMEOUT_S) == 0
+        end(TIMEOUT_S)
+    admin.produce(topic, ["plain"])
+    monkeypatch.setattr(ranges, "TRANSACTION_WAIT_S", 0)
+    note = f"an open transaction hides the records of {topic}-0 from offset 4 on"
+
+    page = browser.get(path).text
+    marks = re.findall(r'<tr id="r0-(\d+)">\s*<td.*?</a>(?:<span[^>]*>([^<]*))?', page)
+    assert marks == [("5", "held back"), ("4", "held back"), ("2", "aborted"), ("0", "")]
+    assert note in page
+    assert "Send again" in browser.get(f"{path}/records/0/0").text
+    aborted = browser.get(f"{path}/records/0/2").text
+    assert "was aborted" in aborted
+    assert "Send again" not in aborted
+    assert browser.post(f"{path}/records/0/2").status_code == 400
+
+    for name in ("export.jsonl", "export.csv", "columns.csv?column=a"):
+        asked = browser.get(f"{path}/{name}")
+        assert (asked.status_code, note in asked.text) == (409, True)
+    assert exported(browser, path, "?anyway=1") == [0]
+    producer.commit_transaction(TIMEOUT_S)
+    eventually(lambda: note not in browser.get(path).text, "the commit")
+    assert exported(browser, path, "") == [0, 4, 5]
+
+
+def test_spaces_are_a_part_of_a_key(browser: TestClient, admin: Admin) -> None:
+    admin.create_topic(topic := unique("keys"), partitions=1)
+    keys = ["a", " a", "a ", " "]
+    admin.produce(topic, [Record("v", key=key) for key in keys])
+    for offset, key in enumerate(keys):
+        page = browser.get(f"/topics/{topic}", params={"key": key}).text
+        assert places_in(page) == [(0, offset)]
+        assert (f">{key}</q>" in page) == (key != "a")
+
+
+@pytest.mark.usefixtures("in_japan")
+def test_times_in_conditions_and_in_sql_are_utc(browser: TestClient, admin: Admin) -> None:
+    admin.create_topic(topic := unique("zone"), partitions=1, configs=FOR_EVER)
+    admin.produce(topic, [Record('{"at": "2026-01-31T12:00:00Z"}', timestamp_ms=NOON_MS)])
+    assert exported(browser, f"/topics/{topic}", "?where=at=2026-01-31 12:00") == [0]
+    # `consume` reads them in local time, as it reads its other times.
+    assert len(list(admin.consume(topic, where="at=2026-01-31 21:00"))) == 1
+    query = f"""select count(*) from "{topic}" where _timestamp = '2026-01-31 12:00'"""
+    assert browser.get("/sql/result.csv", params={"query": query}).text.split()[1] == "1"

@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import UTC
 from typing import Any, Final
 
+from raftlog.base.system.clocks import with_local_zone
 from raftlog.base.text.times import fraction_of, parse_moment
 
 from .problems import DEPTH_MAX, Mismatch, is_not, lacks_zone, quoted, too_deep
@@ -237,7 +238,9 @@ def _fields_of_text(message: Message, text: str, *, is_exact: bool) -> dict[str,
             raise is_not(text, message.name) from None
         try:  # As databases and spreadsheets write times.
             moment = parse_moment(time_text_of(text))
-            known.FromDatetime(moment.astimezone(UTC))
+            known.FromDatetime(
+                (moment if moment.tzinfo else with_local_zone(moment)).astimezone(UTC)
+            )
             known.nanos = int(fraction_of(text)[:9].ljust(9, "0"))
         except ValueError, OverflowError, OSError:
             raise Mismatch(

@@ -9,10 +9,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
+from datetime import tzinfo
 from typing import Any, Final, NamedTuple
 
-from raftlog.base.text import exact_json
+from raftlog.base.text.numbers import plain_number
+from raftlog.base.text.times import parse_moment
 from raftlog.clients.records.text.field_paths import MISSING, field_of
+
+from .comparisons import Operand
 
 OPERATOR: Final = re.compile(r"\s*+(==|!=|<>|>=|<=|=|>|<)\s*")
 SYNONYMS: Final = {"==": "=", "<>": "!="}
@@ -28,6 +32,7 @@ BARE_PATH: Final = re.compile(r"(?:[^!=<>]|!(?!=))+")
 JOINT: Final = re.compile(r"(?i)(?<!\s)(?:\s++(and|or)(?![^\s(])|\s*+(&&|\|\||\Z))\s*")
 # A value without quotes that continues the operator, or seems to contain another condition.
 UNCLEAR_VALUE: Final = re.compile(r"[=<>~!]|[^\s,;&|]*+[\s,;&|].*[=<>]", re.DOTALL)
+DAY_OR_MONTH_FIRST: Final = re.compile(r"\d{1,2}([/-])\d{1,2}\1\d{4}(?!\d)")
 
 
 class FieldCondition(NamedTuple):
@@ -35,7 +40,10 @@ class FieldCondition(NamedTuple):
 
     path: str
     operator: str
-    value: str
+    value: Operand
+
+    def __str__(self) -> str:
+        return f"{self.path}{self.operator}{self.value.text}"
 
     def is_met_in(self, documents: Sequence[Any]) -> bool:
         """True if the condition holds for a value, given as its current and its earlier JSON.
@@ -53,27 +61,32 @@ class FieldCondition(NamedTuple):
         return is_met
 
     def _is_met(self, found: Any) -> bool:
-        if self.operator in ("=", "!="):
-            return exact_json.is_equal(found, self.value) is (self.operator == "=")
-        order = exact_json.order(found, self.value)
-        return order is not None and order in ORDERS[self.operator]
+        if self.operator == "=":
+            return self.value.equals(found)
+        if self.operator == "!=":
+            # Otherwise `ok!=True` would select all records before it is refused.
+            return not self.value.equals(found) and not self.value.is_misspelt_for(found)
+        return self.value.order(found) in ORDERS[self.operator]
 
 
 # A record must meet all conditions of one of the inner lists.
 type Alternatives = list[list[FieldCondition]]
 
 
-def parse_conditions(text: str) -> Alternatives:
+def parse_conditions(text: str, *, zone: tzinfo | None = None) -> Alternatives:
     """Parse conditions that are joined by `and` and `or`. As in SQL, `and` binds more tightly.
 
-    Raises ValueError. The caller puts the name of the input before its message.
+    For `zone`, see `Operand`. Raises ValueError. The caller puts the name of the input before its
+    message.
     """
     alternatives: Alternatives = [[]]
     rest = text.strip()
     while True:
         path, operator, rest = _split_at_operator(rest)
         value, joint = _split_at_joint(path, operator, rest)
-        alternatives[-1].append(FieldCondition(path, operator, value))
+        if operator in ORDERS:
+            _check_has_order(value)
+        alternatives[-1].append(FieldCondition(path, operator, Operand(value, zone)))
         word = (joint[1] or joint[2]).lower()
         if not word:
             return alternatives
@@ -87,6 +100,13 @@ def parse_conditions(text: str) -> Alternatives:
         if word in ("or", "||"):
             alternatives.append([])
         rest = following
+
+
+def _check_has_order(value: str) -> None:
+    """Raise ValueError for a number or a date that would be compared as text."""
+    plain_number(value)
+    if DAY_OR_MONTH_FIRST.match(value):
+        parse_moment(value)
 
 
 def _split_at_operator(text: str) -> tuple[str, str, str]:

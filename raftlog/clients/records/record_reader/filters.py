@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import re
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from datetime import tzinfo
 from itertools import count
 from typing import Any, Final
 
@@ -13,9 +16,13 @@ from raftlog.clients.connection.errors import ClientError, InvalidArgument, as_i
 from raftlog.clients.records.text.record_types import Consumed, WithAlternative
 
 from .conditions import Alternatives, parse_conditions
-from .field_names import FieldNames
+from .field_checks import FieldChecks
 
 NOTES_MAX: Final = 20
+# A pattern for characters that JSON writers do not escape. It needs no second search, which takes
+# 15 times as long as the first.
+NEVER_ESCAPED: Final = re.compile(r"(?:\(\?i\))?(?:[\w|:,@-]|\\[-.d])*+", re.ASCII)
+BACKSLASH: Final = ord("\\")  # Searching bytes for a number is faster than for bytes.
 
 
 def every_record(_record: Consumed) -> bool:
@@ -30,12 +37,13 @@ def compile_filter(
     where: Sequence[str] | None,
     note: Callable[[str], None] = lambda text: None,
     spell: Spelling = as_option,
-    names: FieldNames | None = None,
+    checks: FieldChecks | None = None,
+    zone: tzinfo | None = None,
 ) -> Callable[[Consumed], bool]:
     """Return a function that is true for the records that meet all conditions.
 
-    `note` gets the first records that are left out because their fields can't be read. `names`
-    learns which fields of the conditions the records have.
+    `note` gets the first records that are left out because their fields can't be read. `checks`
+    learns whether the conditions can match. A time without a zone is in `zone`, or else local.
 
     This call raises InvalidArgument, and the returned function raises ClientError.
     """
@@ -47,12 +55,12 @@ def compile_filter(
         conditions.append(_in_any_form(_matching(grep, spell("grep"))))
     if where:
         with as_invalid_argument(spell("where")):
-            required = [parse_conditions(text) for text in where]
-        names = names or FieldNames()
-        names.expect(
-            field.path for alternatives in required for fields in alternatives for field in fields
+            required = [parse_conditions(text, zone=zone) for text in where]
+        checks = checks or FieldChecks()
+        checks.expect(
+            field for alternatives in required for fields in alternatives for field in fields
         )
-        return _having(required, _all_of(conditions), names, note)
+        return _having(required, _all_of(conditions), checks, note)
     return _all_of(conditions)
 
 
@@ -81,13 +89,33 @@ def _matching(grep: str, what: str) -> Callable[[Consumed], bool]:
             f"{what} {grep[:100]!r} is not a regular expression: {error}"
         ) from None
 
+    may_be_escaped = NEVER_ESCAPED.fullmatch(grep) is None
+
     def matches(record: Consumed) -> bool:
+        value = record.value
+        if value is None:
+            return False
         try:
-            return record.value is not None and is_in(record.value)
+            return is_in(value) or (
+                may_be_escaped and BACKSLASH in value and any(map(is_in, _as_shown(value)))
+            )
         except TooSlow as error:
             raise ClientError(f"{_place(record)}: {what}: {error}") from None
 
     return matches
+
+
+def _as_shown(value: bytes) -> Iterator[bytes]:
+    """Yield the other forms in which people see JSON with escapes: as JSON, and as its strings."""
+    if not value.lstrip().startswith((b"{", b"[", b'"')):
+        return
+    shown = value
+    with suppress(ValueError):
+        shown = exact_json.with_fewest_escapes(value)
+    if shown != value:
+        yield shown
+    if BACKSLASH in shown:
+        yield exact_json.without_escapes(shown)
 
 
 def _place(record: Consumed) -> str:
@@ -111,7 +139,7 @@ def _are_met(required: Sequence[Alternatives], documents: Sequence[Any]) -> bool
 def _having(
     required: Sequence[Alternatives],
     is_wanted: Callable[[Consumed], bool],
-    names: FieldNames,
+    checks: FieldChecks,
     note: Callable[[str], None],
 ) -> Callable[[Consumed], bool]:
     """Return a function that is true for the wanted records whose fields meet the conditions."""
@@ -120,12 +148,12 @@ def _having(
     def has_fields(record: Consumed) -> bool:
         is_candidate = is_wanted(record)
         # A field also counts as seen in a record that another filter leaves out.
-        if not (is_candidate or names.unseen):
+        if not (is_candidate or checks.unsettled):
             return False
         try:
             documents = _documents_of(record)
-            if names.unseen:
-                names.compare(documents)
+            if checks.unsettled:
+                checks.compare(documents)
             return is_candidate and _are_met(required, documents)
         except RecursionError:
             if is_candidate and next(notes) < NOTES_MAX:
@@ -136,7 +164,7 @@ def _having(
         except ValueError:
             # A value that is not JSON meets no condition. A tombstone says nothing about fields.
             if record.value is not None:
-                names.compare(())
+                checks.compare(())
         return False
 
     return has_fields

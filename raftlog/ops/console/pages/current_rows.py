@@ -49,7 +49,7 @@ async def current_rows(request: Request) -> Response:
     # The newest records tell what the topic is. Reading them also checks the user's rights.
     rows = Rows(await decoder_of(request, topic), ())
     found = await read(request, query, bounds, count=RECORDS_PER_PAGE, seconds=SEARCH_S, rows=rows)
-    table = await cluster.run(lambda _session: table_of(request, query, found, rows))
+    table = await cluster.run(lambda _session: table_of(request, query, found.records, rows))
     has_versions = await is_versioned(request, topic, rows)
     if not has_versions and not table["has_changes"]:
         return done(f"/topics/{path_part(topic)}")

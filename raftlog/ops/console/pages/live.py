@@ -23,6 +23,7 @@ from ..damage import notes_on
 from ..decoding import decoder_of
 from ..page import cluster_of, linked, render_aside
 from ..rows import Rows
+from ..uncommitted import find_uncommitted
 from .records import bounds_for, ends_of, parse_query, read, table_of, topic_id_of
 
 RECORDS_PER_POLL: Final = 200
@@ -53,13 +54,14 @@ async def newer(request: Request) -> Response:
         rows=rows,
         on_skipped=skipped.append,
     )
-    table = await cluster.run(lambda _session: table_of(request, query, found, rows))
+    table = await cluster.run(lambda _session: table_of(request, query, found.records, rows))
     return await render_aside(
         request,
         "pages/record_rows.html",
         topic={"topic": query.topic},
         query=query,
-        found=found,
+        records=found.records,
+        uncommitted=await cluster.ask(find_uncommitted, bounds.keys(), found.records),
         odd={},
         ends=ends_of(bounds),
         unread=sum(max(0, end - start) for start, end in found.rest.values()),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from datetime import UTC
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from starlette.requests import Request
@@ -11,19 +12,23 @@ from starlette.routing import Route
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
+from raftlog.base.system.clocks import as_local_zone
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.offsets import OFFSET_MAX
+from raftlog.clients.admin.queries.partitions import Choice, find_partitions
 from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotFound
 from raftlog.clients.connection.session import Session
 from raftlog.clients.records.admin import RecordAdmin
+from raftlog.clients.records.librdkafka_producer.sender import counts_text
 from raftlog.clients.records.record import Record as NewRecord
 from raftlog.clients.records.schemas.registry_access import open_registry
 from raftlog.clients.records.text.record_types import ANY_PARTITION, Consumed, Record
 
-from ..decoding import decoder_of, has_schema, registry_of
+from ..decoding import decoder_of, has_schema, marks_of, registry_of
 from ..page import REFRESH_HEADER, cluster_of, done, form_of, path_part, render_aside
 from ..reading import read_page
 from ..record_form import fields_of_record, record_of_fields
+from ..uncommitted import ABORTED, find_uncommitted
 from .readers import late_readers
 from .records import Query, bounds_for
 
@@ -111,7 +116,11 @@ async def record(request: Request) -> Response:
         topic={"topic": shown.topic},
         record=shown,
         size_bytes=len(raw.key or b"") + len(raw.value or b""),
-        schemas=schemas,
+        schemas={
+            part: await marks_of(request, shown.topic, [schema], part=part)
+            for part, schema in schemas.items()
+        },
+        state=await state_of(request, raw),
         has_many_headers=len(shown.headers) > HEADERS_INDENTED_MAX,
         replaced=replaced,
         late=late,
@@ -119,9 +128,20 @@ async def record(request: Request) -> Response:
     )
 
 
+async def state_of(request: Request, found: Consumed) -> str | None:
+    """Return the state of a record that is not committed, or None. Raises ClientError."""
+    key = TopicPartition(found.topic, found.partition)
+    uncommitted = await cluster_of(request).ask(find_uncommitted, [key], [found])
+    return uncommitted.states.get((found.partition, found.offset))
+
+
 async def send_again(request: Request) -> Response:
     """Write the same bytes once more, to the same partition."""
     found = await find(request, *place_of(request))
+    if await state_of(request, found) == ABORTED:
+        raise InvalidArgument(
+            'nothing was sent, because the record was aborted: use "Change and send" to send it'
+        )
     place = await cluster_of(request).run(
         send, found.topic, Record(found.key, found.value, found.headers, found.partition)
     )
@@ -135,6 +155,7 @@ async def form(request: Request) -> Response:
     """The form for a new record. `like=PARTITION/OFFSET` fills it in."""
     like = place_in(request, LIKE)
     if like is None:
+        await cluster_of(request).ask(find_partitions, [Choice(request.path_params["topic"])])
         return await show_form(request, {})
     original = await opened(request, *like)
     given = await cluster_of(request).run(lambda _session: fields_of_record(original.shown))
@@ -214,10 +235,9 @@ def encoded_like(
 
     registry = open_registry(session, url)
     known = {} if original is None else original.schemas
-    schemas = {
-        part: ([known[part]] if part in known else []) + registry.newest(topic, part)
-        for part in PARTS
-    }
+    own = {part: [known[part]] if part in known else [] for part in PARTS}
+    # An error is about the last schema, which should be the one that the user has seen.
+    schemas = {part: own[part] + registry.newest(topic, part) + own[part] for part in PARTS}
     if not any(schemas.values()):
         raise ClientError(f"the schema registry has no schema for the records of {topic}")
     if original is not None:
@@ -227,7 +247,11 @@ def encoded_like(
             elif not (getattr(original.shown, f"{part}_problem") and f"{part}_base64" in as_bytes):
                 continue
             new = new._replace(as_bytes=(*new.as_bytes, part))
-    return next(encoded(registry.codec, [new], topic, schemas, None))
+    try:
+        with as_local_zone(UTC):
+            return next(encoded(registry.codec, [new], topic, schemas, None))
+    except ClientError as error:
+        raise InvalidArgument(str(error).replace(" of record 1 ", " ", 1)) from None
 
 
 def is_unchanged(part: Part, new: Record, shown: Consumed) -> bool:
@@ -275,7 +299,13 @@ def send(session: Session, topic: str, record: Record) -> tuple[int, int]:
         partition=None if record.partition == ANY_PARTITION else record.partition,
     )
     with connect(RecordAdmin, session) as admin:
-        result = admin.produce(topic, [new], delivery_timeout_s=max(1, session.timeout_s))
+        try:
+            result = admin.produce(topic, [new], delivery_timeout_s=max(1, session.timeout_s))
+        except ClientError as error:
+            # For one record, "1 sent" would read like a success.
+            counts = counts_text(sent=1, acknowledged=0, failed=1)
+            error.args = (str(error).removesuffix(f"; {counts}"),)
+            raise
         ((partition, end),) = result.end_offsets.items()
     return partition, end - 1
 

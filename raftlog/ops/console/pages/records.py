@@ -7,9 +7,14 @@ time and filters. The URL has all choices, so it can be shared:
 
 from __future__ import annotations
 
-import json
+import asyncio
+import math
 import re
+import secrets
+import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC
 from typing import Any, Final, NamedTuple
 
 from starlette.exceptions import HTTPException
@@ -22,12 +27,14 @@ from raftlog.base.text.times import TIMESTAMP_MS_MAX
 from raftlog.clients.admin.queries.offsets import OffsetChoice, bounds_of, choose_offsets, require
 from raftlog.clients.admin.queries.partitions import Choice, choose_partitions, parse_numbers
 from raftlog.clients.connection.brokers import Brokers
-from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.clients.connection.session import RETRY_PAUSE_S
 from raftlog.clients.records.batch_fetcher.single_fetch import Skipped
-from raftlog.clients.records.record_reader.field_names import FieldNames
+from raftlog.clients.records.reading_notes import transaction_note
+from raftlog.clients.records.record_reader.field_checks import FieldChecks
 from raftlog.clients.records.record_reader.filters import compile_filter
-from raftlog.clients.records.record_reader.ranges import Bounds
-from raftlog.clients.records.record_reader.reader import Events
+from raftlog.clients.records.record_reader.ranges import Bounds, Wanted, find_range
+from raftlog.clients.records.record_reader.reader import SILENCE_S_MAX, Events
 from raftlog.clients.records.text.csv_output import CSV_HEADER, csv_record
 from raftlog.clients.records.text.output_formats import json_line
 from raftlog.clients.records.text.record_types import Consumed
@@ -48,13 +55,15 @@ from ..fields import (
 )
 from ..odd import odd_records
 from ..page import cluster_of, if_possible, linked, render_aside
-from ..reading import Found, decode_offsets, encode_offsets, read_page
+from ..reading import Found, PageReader, decode_offsets, encode_offsets
 from ..rows import Rows
 from ..typed_times import parse_typed_time
+from ..uncommitted import find_uncommitted
 
 RECORDS_PER_PAGE: Final = 50
-# After this time, the page shows what was found and a link to continue.
+# After this time, the page shows what was found. `static/records.js` then asks it to continue.
 SEARCH_S: Final = 3.0
+SEARCHES_KEPT_MAX: Final = 4  # The unfinished ones, per user.
 KIND_S: Final = 30.0
 NEWEST: Final = "newest"
 OLDEST: Final = "oldest"
@@ -86,13 +95,18 @@ class Query(NamedTuple):
     after: Mapping[int, int] | None = None
     is_wanted: Callable[[Consumed], bool] | None = None  # None: all of them.
     notes: Sequence[str] = ()  # About records that the filter could not read.
-    names: FieldNames | None = None  # The fields that the filter has looked for.
+    checks: FieldChecks | None = None  # Whether the conditions can match.
     columns: tuple[str, ...] = ()  # The fields that the user has chosen.
     is_committed: bool = False  # True leaves out the records of aborted and open transactions.
 
     @property
     def is_newest_first(self) -> bool:
         return self.before is not None or (self.after is None and self.start == NEWEST)
+
+    @property
+    def is_read_backwards(self) -> bool:
+        """True if the page is read against the order of its list, as the way back is."""
+        return self.is_newest_first != (self.start == NEWEST)
 
     @property
     def has_end(self) -> bool:
@@ -103,11 +117,30 @@ class Query(NamedTuple):
         """True if many records may have to be read to find a few."""
         return self.has_end or self.is_wanted is not None
 
+    def refuse_mistake(self) -> None:
+        """Raise InvalidArgument if the records so far show that a condition can't match."""
+        finding = self.checks and self.checks.finding()
+        if finding and finding.is_mistake:
+            raise InvalidArgument(f"{LABELS['where']} {finding.text}")
+
+
+@dataclass
+class Search:
+    """The reading of one list. It is kept between requests while it is unfinished."""
+
+    query: Query
+    partition_count: int
+    bounds: Bounds
+    rows: Rows
+    skipped: list[Skipped]
+    reader: PageReader
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
 
 def parse_query(request: Request, topic: str = "") -> Query:
     """Parse the query parameters, by default for the topic in the path. Raises InvalidArgument."""
     given = {name: value.strip() for name, value in request.query_params.items() if value.strip()}
-    key = given.get("key")
+    key = request.query_params.get("key") or None  # Spaces are a part of a key.
     text = given.get("text")
     where = given.get("where")
     offset = whole_number(given["offset"], "Offset") if "offset" in given else None
@@ -129,7 +162,7 @@ def parse_query(request: Request, topic: str = "") -> Query:
 
     notes: list[str] = []
     partitions = parse_numbers(given["partition"]) if "partition" in given else None
-    names = FieldNames()
+    checks = FieldChecks(without_json="Search for a text instead")
     is_wanted = None
     if key or text or where:
         is_wanted = compile_filter(
@@ -138,7 +171,8 @@ def parse_query(request: Request, topic: str = "") -> Query:
             where=[where] if where else None,
             spell=LABELS.__getitem__,
             note=notes.append,
-            names=names,
+            checks=checks,
+            zone=UTC,
         )
     return Query(
         topic=topic or request.path_params["topic"],
@@ -150,7 +184,7 @@ def parse_query(request: Request, topic: str = "") -> Query:
         after=after,
         is_wanted=is_wanted,
         notes=notes,
-        names=names,
+        checks=checks,
         columns=columns,
     )
 
@@ -176,21 +210,15 @@ def times_of(given: Mapping[str, str]) -> range | None:
 
 
 def pattern_of(text: str) -> str:
-    """Return a case-insensitive regular expression for this text.
+    """Return a case-insensitive regular expression for a text as the pages show it.
 
-    It also matches JSON escapes, such as `\\u00fc` for ü.
+    The pages show line breaks as spaces, and add spaces after the commas and colons of JSON.
     """
-    return "(?i)" + "".join(
-        re.escape(letter) if letter.isascii() else either_case(letter) for letter in text
-    )
-
-
-def either_case(letter: str) -> str:
-    """Return a pattern for both cases of a non-ASCII letter, which `(?i)` misses in bytes."""
-    found = [
-        form for form in dict.fromkeys((letter, letter.lower(), letter.upper())) if len(form) == 1
-    ]
-    return "(?:" + "|".join(f"{form}|{re.escape(json.dumps(form)[1:-1])}" for form in found) + ")"
+    first, *others = words = text.split()
+    pattern = f"(?i){re.escape(first)}"
+    for before, word in zip(words, others, strict=False):
+        pattern += (r"\s*" if before.endswith(('":', ",")) else r"\s+") + re.escape(word)
+    return pattern
 
 
 def bounds_for(brokers: Brokers, query: Query) -> tuple[int, dict[TopicPartition, tuple[int, int]]]:
@@ -220,23 +248,57 @@ def bounds_for(brokers: Brokers, query: Query) -> tuple[int, dict[TopicPartition
 
 
 async def records(request: Request) -> Response:
-    query = parse_query(request)
+    """Show a page of records. The parameter `search` names an unfinished one to continue."""
     cluster = cluster_of(request)
-    partitions, bounds = await cluster.ask(bounds_for, query)
+    kept: dict[str, Search] = cluster.kept("searches", dict)
+    token = request.query_params.get("search") or secrets.token_hex(8)
+    continuation = linked(request, live=None, search=None) + f"&search={token[:16]}"
+    search = kept.get(continuation) or await begin_search(request)
+    async with search.lock:
+        found = await cluster.run(search.reader.read, seconds=SEARCH_S)
+        kept.pop(continuation, None)
+        if found.is_unfinished:
+            kept[continuation] = search
+        if len(kept) > SEARCHES_KEPT_MAX:
+            del kept[next(iter(kept))]
+        return await show_records(request, search, found, continuation)
+
+
+async def begin_search(request: Request) -> Search:
+    query = parse_query(request)
+    partition_count, bounds = await cluster_of(request).ask(bounds_for, query)
     rows = Rows(await decoder_of(request, query.topic), query.columns)
     skipped: list[Skipped] = []
-    found = await read(
-        request,
+    reader = reader_of(
         query,
         bounds,
         count=RECORDS_PER_PAGE,
-        seconds=SEARCH_S,
-        rows=rows,
+        decode=rows.decode,
+        shorten=rows.shorten,
         on_skipped=skipped.append,
     )
-    if query.names and (problem := query.names.problem(without_json="Search for a text instead")):
-        query = query._replace(notes=[*query.notes, f"There is {problem}"])
-    table = await cluster.run(lambda _session: table_of(request, query, found, rows))
+    return Search(query, partition_count, bounds, rows, skipped, reader)
+
+
+async def show_records(
+    request: Request, search: Search, found: Found, continuation: str
+) -> Response:
+    cluster = cluster_of(request)
+    query, bounds, rows = search.query, search.bounds, search.rows
+    shown = [*found.records, *found.unplaced]
+    # A later page has seen only a part of the records, and an `or` may still have matched.
+    if (
+        found.is_complete
+        and not (shown or query.notes)
+        and query.before is None
+        and query.after is None
+    ):
+        query.refuse_mistake()
+    # Live would pass over the records that a moving end, such as `-1m`, selects only later.
+    is_endless = query.start == NEWEST and not query.has_end
+    has_newest = query.before is None and (query.after is None or found.is_complete)
+
+    table = await cluster.run(lambda _session: table_of(request, query, shown, rows))
     return await render_aside(
         request,
         "pages/records.html",
@@ -244,16 +306,19 @@ async def records(request: Request) -> Response:
         topic_id=await cluster.ask(topic_id_of, query.topic),
         query=query,
         given=request.query_params,
-        # Live would pass over the records that a moving end, such as `-1m`, selects only later.
-        can_be_live=query.is_newest_first and query.before is None and not query.has_end,
-        partitions=partitions,
+        can_be_live=is_endless and has_newest,
+        partitions=search.partition_count,
         found=found,
-        damage=notes_on(skipped),
+        records=found.records[::-1] if query.is_read_backwards else found.records,
+        continuation=continuation if found.is_unfinished else None,
+        finding=query.checks and query.checks.finding(),
+        damage=notes_on(search.skipped),
+        uncommitted=await cluster.ask(find_uncommitted, bounds.keys(), shown),
         **table,
         marks=await marks_of(
             request,
             query.topic,
-            [rows.format(record) for record in found.records if record.value is not None],
+            [rows.format(record) for record in shown if record.value is not None],
         ),
         has_versions=await is_versioned(request, query.topic, rows),
         # A delete differs from the other events, but nothing is wrong with it.
@@ -284,14 +349,16 @@ def topic_id_of(brokers: Brokers, topic: str) -> str:
     return "" if found.topic_id is None else format_uuid(found.topic_id)
 
 
-def table_of(request: Request, query: Query, found: Found, rows: Rows) -> dict[str, Any]:
+def table_of(
+    request: Request, query: Query, shown: Sequence[Consumed], rows: Rows
+) -> dict[str, Any]:
     """Return what the templates need for the columns.
 
     Unless the user has chosen, fields are shown if most values have them.
     """
-    objects = [cells for record in found.records if (cells := rows.cells(record)) is not None]
+    objects = [cells for record in shown if (cells := rows.cells(record)) is not None]
     fields = offered(objects)
-    is_usual = 2 * len(objects) > sum(record.value is not None for record in found.records)
+    is_usual = 2 * len(objects) > sum(record.value is not None for record in shown)
     has_changes = is_usual and 2 * sum(bool(change_in(cells)) for cells in objects) > len(objects)
     if request.query_params.get("view") == "whole":
         columns = []
@@ -311,6 +378,18 @@ def table_of(request: Request, query: Query, found: Found, rows: Rows) -> dict[s
     }
 
 
+def reader_of(query: Query, bounds: Bounds, **options: Any) -> PageReader:
+    """Return a reader for the records of a query, with more options of `PageReader`."""
+    return PageReader(
+        bounds,
+        is_newest_first=query.is_newest_first,
+        times_ms=query.times_ms,
+        is_wanted=query.is_wanted,
+        is_committed=query.is_committed,
+        **options,
+    )
+
+
 async def read(
     request: Request,
     query: Query,
@@ -318,25 +397,14 @@ async def read(
     *,
     count: int,
     seconds: float,
-    may_exceed: bool = False,
-    rows: Rows | None = None,
+    rows: Rows,
     on_skipped: Callable[[Skipped], object] | None = None,
 ) -> Found:
-    """Read whole records, or shortened ones for `rows`. Raises ClientError."""
-    return await cluster_of(request).run(
-        read_page,
-        bounds,
-        count=count,
-        is_newest_first=query.is_newest_first,
-        times_ms=query.times_ms,
-        is_wanted=query.is_wanted,
-        decode=await decoder_of(request, query.topic) if rows is None else rows.decode,
-        shorten=None if rows is None else rows.shorten,
-        is_committed=query.is_committed,
-        on_skipped=on_skipped,
-        seconds=seconds,
-        may_exceed=may_exceed,
+    """Read shortened records for `rows`, as `read_page` does. Raises ClientError."""
+    reader = reader_of(
+        query, bounds, count=count, decode=rows.decode, shorten=rows.shorten, on_skipped=on_skipped
     )
+    return await cluster_of(request).run(reader.read, seconds=seconds, keeps_order=False)
 
 
 async def export(request: Request) -> Response:
@@ -375,6 +443,16 @@ async def download(
     query = query._replace(is_committed=True, before=None, after=None)
     wanted = request.query_params.get("count", "")
     count = whole_number(wanted, "count") if wanted else None
+    hidden = await cluster_of(request).ask(hidden_from, query)
+    # A file can't show a note, so the user must have seen it on a page.
+    if hidden and "anyway" not in request.query_params:
+        return await render_aside(
+            request,
+            "pages/confirm_export.html",
+            status=409,
+            topic={"topic": query.topic},
+            note=transaction_note(hidden),
+        )
     _, bounds = await cluster_of(request).ask(bounds_for, query)
 
     async def chunks() -> AsyncIterator[bytes]:
@@ -389,16 +467,29 @@ async def download(
 
     async def whole() -> AsyncIterator[bytes]:
         yield header + first
-        async for chunk in later:
-            yield chunk
+        try:
+            async for chunk in later:
+                yield chunk
+        except ClientError as error:
+            # The browser can only show that the download has failed.
+            request.app.state.warn(f"the export of {query.topic} has failed: {error}")
+            raise
 
     later = chunks()
     # Read the first chunk before responding. Once the download has begun, no error page can be
     # shown.
     first = await anext(later, b"")
-    headers = {"Content-Disposition": f'attachment; filename="{query.topic}.{form}"'}
+    name = f"{query.topic}-incomplete" if hidden else query.topic
+    headers = {"Content-Disposition": f'attachment; filename="{name}.{form}"'}
     content = marked_stream(whole()) if form == "csv" else whole()
     return StreamingResponse(content, media_type=FORMS[form], headers=headers)
+
+
+def hidden_from(brokers: Brokers, query: Query) -> Mapping[TopicPartition, int]:
+    """Wait briefly for open transactions, and return the offsets from which they hide records."""
+    metadata = brokers.retry(lambda: brokers.metadata([query.topic]))
+    partitions = choose_partitions(metadata, [Choice(query.topic, query.partitions)])
+    return find_range(brokers, partitions, Wanted(start=None, is_committed=True)).hidden
 
 
 async def pages_of(
@@ -407,14 +498,16 @@ async def pages_of(
     """Yield the first `count` whole records of a query, or all, in pages. Raises ClientError."""
     size = RECORDS_PER_PAGE
     while count is None or count > 0:
-        found = await read(
-            request,
+        reader = reader_of(
             query,
             bounds,
             count=size if count is None else min(size, count),
-            seconds=SEARCH_S,
+            decode=await decoder_of(request, query.topic),
             may_exceed=count is None,  # Otherwise, the next page reads half of them again.
         )
+        found = await read_patiently(request, query, reader, bounds)
+        if found.is_complete:
+            query.refuse_mistake()
         yield found
         if found.is_complete:
             return
@@ -424,6 +517,39 @@ async def pages_of(
             # A page is held in memory, so it has fewer records if they are large.
             fitting = EXPORTED_BYTES * len(found.records) // max(found.size_bytes, 1)
             size = min(max(fitting, RECORDS_PER_PAGE), EXPORTED_MAX)
+
+
+async def read_patiently(
+    request: Request, query: Query, reader: PageReader, bounds: Bounds
+) -> Found:
+    """Read a page of an export, also across a change of leader. Raises ClientError."""
+    cluster = cluster_of(request)
+    deadline_s = math.inf
+    while True:
+        try:
+            found = await cluster.run(reader.read, seconds=SEARCH_S)
+            if not query.is_newest_first:
+                await cluster.ask(check_not_deleted, bounds)
+        except Unreachable:
+            # A frozen leader may have used up the whole time in the first attempt.
+            deadline_s = min(deadline_s, time.monotonic() + SILENCE_S_MAX)
+            if time.monotonic() > deadline_s:
+                raise
+            await asyncio.sleep(RETRY_PAUSE_S)
+        else:
+            return found
+
+
+def check_not_deleted(brokers: Brokers, bounds: Bounds) -> None:
+    """Raise ClientError if a page may lack records that were deleted during the export."""
+    unread = [key for key, (start, end) in bounds.items() if start < end]
+    for key, (first, _) in bounds_of(brokers, unread, is_committed=False).items():
+        start, _ = bounds[key]
+        if first > start:
+            raise ClientError(
+                f"{key}: the records before offset {first} were deleted during the export; "
+                "export again, or begin at a later time"
+            )
 
 
 def lines_of(
@@ -455,7 +581,7 @@ def newer_than(request: Request, query: Query, bounds: Bounds, found: Found) -> 
 
 def neighbour(request: Request, **place: str) -> str:
     """Return the link to the same query with another position."""
-    cleared = {"before": None, "after": None}
+    cleared = {"before": None, "after": None, "search": None}
     return linked(request, **(cleared | place))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -27,6 +28,9 @@ from raftlog.pipelines.job_state.partitions import PartitionAdmin, partition_ris
 from ..page import check_confirmed, cluster_of, done, form_of, if_possible, path_part, render
 from ..shown import Outdated, check_unchanged, fingerprint, topic_ids
 
+NOT_A_NUMBER: Final = re.compile(r"\.(ms|bytes): Not a number")
+UNIT_EXAMPLES: Final = {"ms": "a duration such as 1d or 90m", "bytes": "a size such as 512MiB"}
+
 
 async def create_form(request: Request) -> Response:
     return render(request, "pages/create_topic.html", given=request.query_params, problem="")
@@ -49,7 +53,7 @@ async def create(request: Request) -> Response:
         )
     except ClientError as error:
         return render(
-            request, "pages/create_topic.html", given=fields, problem=str(error), status=400
+            request, "pages/create_topic.html", given=fields, problem=with_units(error), status=400
         )
     limits = await if_possible(cluster_of(request).ask(limits_of_new, topic))
     keeps = "" if limits is None else f". It keeps {limits}"
@@ -63,6 +67,12 @@ def check_policy(configs: Mapping[str, str]) -> None:
             f"an empty {POLICY} turns off both retention and compaction: give delete, compact "
             "or compact,delete. To keep all records, set retention.ms to -1"
         )
+
+
+def with_units(error: ClientError) -> str:
+    """Return the error of a broker about a config, with the units that brokers do not know."""
+    found = NOT_A_NUMBER.search(str(error))
+    return f"{error}. Give a number, or {UNIT_EXAMPLES[found[1]]}" if found else str(error)
 
 
 def number_of(fields: Mapping[str, str], name: str) -> int | None:

@@ -26,7 +26,7 @@ from raftlog.clients.connection.errors import ClientError
 
 from ..page import cluster_of, done, form_of, if_possible, path_part, render
 from ..shown import check_unchanged, fingerprint, topic_ids
-from .topic_changes import check_policy, contents_of
+from .topic_changes import check_policy, contents_of, with_units
 
 NO_LIMIT: Final = 2**63 - 1
 
@@ -84,7 +84,7 @@ async def change(request: Request) -> Response:
         )
     )
     if failed:
-        return done(path, problem=f"{name}: {failed[topic]}")
+        return done(path, problem=f"{name}: {with_units(failed[topic])}")
     return done(path, f"{name} has its default again" if value is None else f"{name} is {value}")
 
 

@@ -1,16 +1,19 @@
-// The list of records: opens a record in its place, and adds new ones while it is live.
+// The list of records: opens a record in its place, continues a search, and adds new ones while it is live.
 import { dismiss, parsed, repeat, request, showFresh, showLate, showStale } from "./stale.js";
 
 const SOURCE = "live";
+const SEARCH = "search";
 const LIVE_MS = 1000;
+const SEARCH_PAUSE_MS = 100;
 const LATE_MS = 5000;
 const ROWS_MAX = 500;
 
-const table = document.querySelector("table.records");
-const body = table.tBodies[0];
+const section = document.getElementById("records");
+let table = section.querySelector("table.records"); // A search that continues replaces both.
+let body = table.tBodies[0];
 
 // A click on a row opens it. The link in it leads to the page of the record, for another tab.
-body.addEventListener("click", async (event) => {
+section.addEventListener("click", async (event) => {
   const row = event.target.closest("tr[id]");
   const isSelecting = !getSelection().isCollapsed;
   if (!row || isSelecting || event.ctrlKey || event.metaKey || event.shiftKey || event.target.closest("button")) return;
@@ -26,9 +29,55 @@ body.addEventListener("click", async (event) => {
   cell.append("Reading the record …");
   row.after(opened);
   const { text, reason } = await request(row.querySelector("a").href);
-  if (reason) cell.replaceChildren(Object.assign(document.createElement("p"), { className: "message bad", textContent: reason }));
+  if (reason) cell.replaceChildren(problem(reason));
   else cell.replaceChildren(parsed(text).getElementById("record"));
 });
+
+let isSearching = true;
+
+// The console keeps an unfinished search, so each answer has all matches so far.
+async function continueSearch() {
+  const link = section.querySelector("#searching a");
+  const isInUse = () => section.querySelector(".chooser[open], .export :focus");
+  if (!link || !isSearching || isInUse()) return;
+  const { text, reason, status } = await request(link.href);
+  if (!isSearching) return;
+  if (!reason) {
+    showSearched(parsed(text).getElementById("records"));
+    showFresh(SEARCH);
+  } else if (status === 0 || status >= 500) {
+    showStale(reason, SEARCH);
+    await new Promise((resolve) => setTimeout(resolve, LIVE_MS));
+  } else {
+    setSearching(false);
+    section.querySelector("#searching").replaceWith(problem(reason));
+  }
+}
+
+function showSearched(found) {
+  for (const opened of body.querySelectorAll(":scope > .opened")) {
+    found.querySelector(`#${opened.previousElementSibling.id}`)?.after(opened);
+  }
+  section.replaceChildren(...found.childNodes);
+  table = section.querySelector("table.records");
+  body = table.tBodies[0];
+  setSearching(true);
+}
+
+function setSearching(isOn) {
+  isSearching = isOn;
+  dismiss(SEARCH);
+  section.querySelector("#searching a")?.toggleAttribute("hidden", isOn);
+  section.querySelector("#searching button")?.toggleAttribute("hidden", !isOn);
+}
+
+function problem(textContent) {
+  return Object.assign(document.createElement("p"), { className: "message bad", textContent });
+}
+
+section.addEventListener("click", (event) => event.target.matches("#searching button") && setSearching(false));
+setSearching(true);
+if (section.querySelector("#searching")) repeat(continueSearch, SEARCH, { pauseMs: SEARCH_PAUSE_MS });
 
 const button = document.getElementById("live");
 let isLive = false;
@@ -67,7 +116,7 @@ function continueBelowLastRow() {
   const offsets = new Map(table.dataset.ends.split("-").map((end) => end.split(".")));
   for (const row of body.querySelectorAll(":scope > tr[id]")) offsets.set(...row.id.slice(1).split("-"));
   const address = new URL(location.href);
-  address.searchParams.delete("live");
+  for (const name of ["live", "after", "search"]) address.searchParams.delete(name);
   address.searchParams.set("before", [...offsets].map((pair) => pair.join(".")).join("-"));
 
   const pager = document.querySelector("#records .pager");
@@ -79,6 +128,7 @@ function continueBelowLastRow() {
 
 function setLive(isOn) {
   isLive = isOn;
+  if (isLive) setSearching(false); // Its next answer would replace the rows of Live.
   dismiss(SOURCE);
   button.setAttribute("aria-pressed", String(isLive));
   const address = new URL(location.href);

@@ -2,14 +2,41 @@
 
 from __future__ import annotations
 
+import pytest
 from command_line import unique
 from playwright.sync_api import Page, expect
 
-from raftlog import Admin
+from raftlog import Admin, Record
+from raftlog.ops.console.pages import records
 from raftlog.testing import Cluster
 
 
 class Checks:
+    def test_a_search_continues_by_itself_and_keeps_its_matches(
+        self, cluster: Cluster, page: Page, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(records, "SEARCH_S", 0)
+        cluster.create_topic(topic := unique("search"), partitions=2)
+        with Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+            admin.produce(topic, [Record("rare", partition=1)])
+            values = ["rare" if offset in (0, 3000, 6999) else "x" for offset in range(7000)]
+            admin.produce(topic, [Record(value, partition=0) for value in values])
+
+        rows = page.locator("table.records tr[id]")
+        page.route("**/*search=*", lambda _route: None)
+        with page.expect_request("**/*search=*"):
+            page.goto(f"/topics/{topic}?text=rare")
+        expect(page.locator("#searching")).to_contain_text("has not finished")
+        expect(page.locator(".unplaced")).to_contain_text("rare")
+        rows.first.click()
+        page.unroute("**/*search=*")
+
+        expect(page.locator("#searching")).to_have_count(0)
+        shown = rows.evaluate_all("rows => rows.map(row => row.id)")
+        assert shown == ["r0-6999", "r0-3000", "r0-0", "r1-0"]
+        expect(page.locator(".opened")).to_contain_text("6999")
+        expect(page.locator(".pager")).to_contain_text("7,001 searched")
+
     def test_live_shows_each_record_once_or_a_gap(self, cluster: Cluster, page: Page) -> None:
         topic = unique("live")
         live = page.locator("#live")

@@ -9,6 +9,7 @@ from command_line import TIMEOUT_S, unique
 from confluent_kafka import Producer
 from playwright.sync_api import Page, expect
 
+from raftlog import Admin
 from raftlog.testing import Cluster
 
 NOON_MS: Final = 1_769_860_800_000
@@ -39,3 +40,29 @@ class Checks:
         page.get_by_label("From (UTC)").fill(page.locator("#r0-20 time").inner_text())
         page.get_by_role("button", name="Show").click()
         expect(rows.first).to_have_id("r0-20")
+
+    def test_enter_in_a_field_sends_nothing(self, cluster: Cluster, page: Page) -> None:
+        cluster.create_topic(topic := unique("enter"))
+        page.goto(f"/topics/{topic}/send")
+        page.evaluate("addEventListener('submit', () => (window.isSent = true))")
+        for label, text in (("Key", "k"), ("Partition", "0")):
+            page.get_by_label(label, exact=True).press_sequentially(f"{text}\n")
+        assert page.evaluate("window.isSent") is None
+
+        page.locator("textarea[name=value]").fill("v")
+        page.get_by_label("Headers").fill("source=web\nurl = http://a/?b=c\nsum: 1=1")
+        page.get_by_role("button", name="Send", exact=True).click()
+        expect(page.get_by_role("status")).to_have_text("The record was written")
+        with Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+            (sent,) = admin.consume(topic)
+        assert (sent.key, sent.value) == (b"k", b"v")
+        assert dict(sent.headers) == {"source": b"web", "url": b"http://a/?b=c", "sum": b"1=1"}
+
+    def test_a_chart_stays_open_after_a_run(self, page: Page) -> None:
+        page.goto("/sql?query=select 1 as n")
+        page.locator("#chart summary").click()
+        for query in ("select 22 as n", "select 22 as n"):
+            page.get_by_label("Query").fill(query)
+            with page.expect_event("load"):
+                page.get_by_role("button", name="Run").click()
+            expect(page.locator("#chart .bars")).to_contain_text("22")

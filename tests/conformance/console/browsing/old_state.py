@@ -41,7 +41,7 @@ class Checks:
     def test_a_failure_shows_its_own_reason(self, cluster: Cluster, page: Page) -> None:
         topic = unique("vanishing")
         cluster.create_topic(topic)
-        page.goto("/pipeline")
+        page.goto(f"/pipeline?search={topic}")  # Otherwise, it may share a box with other topics.
         icon = page.locator(f"#topic-{topic} svg")
         expect(icon).to_have_css("fill", "none")
         expect(icon).not_to_have_css("stroke", "none")
