@@ -252,16 +252,16 @@ async def records(request: Request) -> Response:
     cluster = cluster_of(request)
     kept: dict[str, Search] = cluster.kept("searches", dict)
     token = request.query_params.get("search") or secrets.token_hex(8)
-    continuation = linked(request, live=None, search=None) + f"&search={token[:16]}"
-    search = kept.get(continuation) or await begin_search(request)
+    address = linked(request, live=None, search=token)
+    search = kept.get(address) or await begin_search(request)
     async with search.lock:
         found = await cluster.run(search.reader.read, seconds=SEARCH_S)
-        kept.pop(continuation, None)
+        kept.pop(address, None)
         if found.is_unfinished:
-            kept[continuation] = search
+            kept[address] = search
         if len(kept) > SEARCHES_KEPT_MAX:
             del kept[next(iter(kept))]
-        return await show_records(request, search, found, continuation)
+        return await show_records(request, search, found, token)
 
 
 async def begin_search(request: Request) -> Search:
@@ -280,9 +280,7 @@ async def begin_search(request: Request) -> Search:
     return Search(query, partition_count, bounds, rows, skipped, reader)
 
 
-async def show_records(
-    request: Request, search: Search, found: Found, continuation: str
-) -> Response:
+async def show_records(request: Request, search: Search, found: Found, token: str) -> Response:
     cluster = cluster_of(request)
     query, bounds, rows = search.query, search.bounds, search.rows
     shown = [*found.records, *found.unplaced]
@@ -310,7 +308,7 @@ async def show_records(
         partitions=search.partition_count,
         found=found,
         records=found.records[::-1] if query.is_read_backwards else found.records,
-        continuation=continuation if found.is_unfinished else None,
+        search_token=token if found.is_unfinished else None,
         finding=query.checks and query.checks.finding(),
         damage=notes_on(search.skipped),
         uncommitted=await cluster.ask(find_uncommitted, bounds.keys(), shown),

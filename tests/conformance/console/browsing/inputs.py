@@ -48,6 +48,7 @@ class Checks:
         for label, text in (("Key", "k"), ("Partition", "0")):
             page.get_by_label(label, exact=True).press_sequentially(f"{text}\n")
         assert page.evaluate("window.isSent") is None
+        expect(page.locator(".send button:visible")).to_have_text("Send")
 
         page.locator("textarea[name=value]").fill("v")
         page.get_by_label("Headers").fill("source=web\nurl = http://a/?b=c\nsum: 1=1")
