@@ -16,6 +16,7 @@ paths.py           expands `~` and patterns in paths, and refuses an option as a
 hints.py           names our option for one of kcat, rpk or Kafka's tools
 completion.py      tab completion with names from the cluster
 outcomes.py        prints the results of changes of which some may fail
+hidden.py          says that a list may be empty only because of the user's rights
 exits.py           the exit statuses
 config_changes.py  shared by the commands that change configs
 overtaking.py      shared by the commands that can break the order of workers

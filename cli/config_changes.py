@@ -19,18 +19,15 @@ from raftlog.clients.admin.queries.configs import (
     DELETE,
     SET,
     SUBTRACT,
-    TOPIC,
     Change,
     Resource,
-    visible_configs,
 )
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
-from raftlog.clients.records.captured.erasure import NO_RETENTION, alter_command
 
 from .command import CommandSession
 from .outcomes import Outcome, report
-from .terminal.output import confirm, print_warning
+from .terminal.output import confirm, print_remark, print_warning
 
 OPERATION_NAMES: Final = ("set", "unset", "append", "subtract")
 
@@ -57,8 +54,7 @@ def change(
             print_warning(line)
         if losses and not validate_only:
             confirm("Give this up?", yes=yes)
-        tables = _tables_at_risk(brokers, resources, changes)
-        unknown = connect(ConfigAdmin, brokers).alter_configs(
+        unknown = connect(ConfigAdmin, brokers, warn=print_remark).alter_configs(
             resources[0].kind,
             [resource.fields["name"] for resource in resources],
             configs=given[SET],
@@ -70,12 +66,6 @@ def change(
         )
         if not failed and (topic := given[SET].get(TOPIC_NAME)):
             _check_dead_letter_topic(brokers, topic, resources[0].fields["name"])
-    if altered := [name for name in tables if name not in failed]:
-        print_warning(
-            "raftlog: with cleanup.policy=compact,delete, retention also deletes the newest record "
-            "of a key, such as a current row of a captured table; "
-            f"to keep them, run: {alter_command(altered, NO_RETENTION)}"
-        )
     for name in unknown:
         print_warning(f"raftlog: there is no config {name!r}; check its spelling")
     made = [
@@ -95,19 +85,6 @@ def change(
         ),
         summary={"changes": made, "validate_only": validate_only},
     )
-
-
-def _tables_at_risk(
-    brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]
-) -> list[str]:
-    """Return the topics that keep every key only until these changes give them a retention."""
-    adds_limit = any(each.name in NO_RETENTION and each.value != "-1" for each in changes)
-    if not adds_limit or any(each.name == "cleanup.policy" for each in changes):
-        return []
-    topics = [each.name for each in resources if each.kind == TOPIC]
-    unlimited = {"cleanup.policy": "compact,delete", **NO_RETENTION}
-    found = visible_configs(brokers, TOPIC, topics, list(unlimited))
-    return [name for name, configs in found.items() if configs == unlimited]
 
 
 def _check_dead_letter_topic(brokers: Brokers, topic: str, group: str) -> None:

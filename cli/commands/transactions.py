@@ -21,6 +21,7 @@ from raftlog.clients.connection.time_arguments import parse_duration
 from ..command import CommandSession, command
 from ..completion import complete_transaction
 from ..exits import EXIT_FAILED
+from ..hidden import note_hidden
 from ..options import PartitionsOption, YesOption
 from ..outcomes import Outcome, about, problem_of, report
 from ..terminal.output import confirm, print_error, print_json, print_list, print_pairs, print_text
@@ -65,6 +66,7 @@ def list_all(
         for one in found
     ]
     print_list(["transaction", "state", "producer", "coordinator"], rows, as_json=session.as_json)
+    note_hidden(session, rows, "transactional ids")
 
 
 @command(app, "describe")
@@ -154,6 +156,7 @@ def find_hanging(
         rows,
         as_json=session.as_json,
     )
+    note_hidden(session, rows, "topics")
     for partition, problem in problems.items():
         print_error(f"{partition}: {problem}")
     return EXIT_FAILED if problems else 0

@@ -113,6 +113,11 @@ def print_rows(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> Non
     )
 
 
+def print_remark(text: str) -> None:
+    """Print a warning of the library, after the name of the command."""
+    print_warning(f"raftlog: {text}")
+
+
 def print_list(columns: Sequence[str], rows: Sequence[Mapping[str, Any]], *, as_json: bool) -> None:
     """Print the rows as one JSON list, or these columns of them as a table."""
     if as_json:

@@ -28,6 +28,7 @@ from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refu
 
 from ...command import CommandSession, command
 from ...exits import EXIT_FAILED
+from ...hidden import note_hidden
 from ...options import GroupArgument, GroupArguments, YesOption
 from ...outcomes import Outcome, about, problem_of, report
 from ...terminal.output import (
@@ -83,6 +84,7 @@ def list_all(
     print_list(
         ["group", "state", "lag", "type", "protocol", "coordinator"], rows, as_json=session.as_json
     )
+    note_hidden(session, rows, "groups")
 
 
 @command(app, "describe", "groups describe billing --members", "groups describe billing --watch")

@@ -152,10 +152,9 @@ def reset_offsets(
                 confirm("Reset anyway?", yes=yes or not result.replay_warning)
                 failed.clear()
                 result = reset(force=True)
-        except NoOffsets:
-            raise ClientError(
-                f"group {name} has no committed offsets: give the topics by --topic"
-            ) from None
+        except NoOffsets as error:
+            problem, _, _advice = str(error).rpartition(": ")
+            raise ClientError(f"{problem}: give the topics by --topic") from None
 
     if result.warning is not None and session.as_json:
         raise ClientError(result.warning)

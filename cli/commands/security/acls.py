@@ -25,7 +25,7 @@ from ...command import CommandSession, command
 from ...completion import complete_group, complete_topic
 from ...options import YesOption
 from ...outcomes import Outcome, report
-from ...terminal.output import confirm, print_json, print_list, print_text, print_warning
+from ...terminal.output import confirm, print_json, print_list, print_remark, print_text
 
 app = typer.Typer(help="Show and change what each user may do.", no_args_is_help=True)
 
@@ -122,12 +122,12 @@ def changing(permission: Literal["allow", "deny"], help_text: str) -> Callable[.
             parse_operation(operation)
         failed: dict[Acl, ClientError] = {}
         with Brokers(session) as brokers:
-            doubts = [] if yes else doubtful_topics(brokers, topic or ())
-            for line in doubts:
-                print_warning(f"raftlog: {line}")
-            if doubts and permission == "deny":
-                confirm("Is the denial meant for a later topic?", yes=yes)
-            created = connect(AclAdmin, brokers).create_acls(
+            is_asked = permission == "deny" and not yes
+            if is_asked and (doubts := doubtful_topics(brokers, topic or ())):
+                for line in doubts:
+                    print_remark(line)
+                confirm("Is the denial meant for a later topic?", yes=False)
+            created = connect(AclAdmin, brokers, warn=print_remark).create_acls(
                 user,
                 operations=operations,
                 topics=topic or (),
@@ -136,6 +136,7 @@ def changing(permission: Literal["allow", "deny"], help_text: str) -> Callable[.
                 cluster=cluster,
                 permission=permission,
                 host=host or None,
+                force=yes or is_asked,
                 on_error=failed.__setitem__,
             )
         outcomes = [

@@ -15,7 +15,7 @@ from raftlog.clients.connection.pairs import parse_pairs
 
 from ...command import CommandSession, command
 from ...outcomes import Outcome, report
-from ...terminal.output import print_list, print_warning
+from ...terminal.output import print_list, print_remark, print_warning
 
 app = typer.Typer(
     help="Show and change how much users, client ids and addresses may use.", no_args_is_help=True
@@ -112,7 +112,7 @@ def alter(
         raise InvalidArgument("name the owner with --user, --client-id or --ip")
     quotas = {name: value for name, value in changes.items() if value is not None}
     problem = None
-    with connect(QuotaAdmin, session) as admin:
+    with connect(QuotaAdmin, session, warn=print_remark) as admin:
         try:
             removed = [name for name in changes if name not in quotas]
             unknown = admin.alter_quotas(

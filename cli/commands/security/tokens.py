@@ -16,6 +16,7 @@ from raftlog.clients.admin.tokens import Token, TokenAdmin
 from raftlog.clients.connection.time_arguments import parse_duration
 
 from ...command import CommandSession, command
+from ...hidden import note_hidden
 from ...terminal.output import print_json, print_list, print_text
 
 app = typer.Typer(
@@ -43,6 +44,7 @@ def list_tokens(session: CommandSession) -> None:
         for token in tokens
     ]
     print_list(["id", "owner", "renewers", "expires", "latest"], rows, as_json=session.as_json)
+    note_hidden(session, rows, "tokens")
 
 
 @command(app, "create")

@@ -15,12 +15,11 @@ import typer
 from raftlog.base.text.jaas import user_in
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.users import (
-    ENABLED,
     ITERATIONS_DEFAULT,
     MECHANISM_DEFAULT,
     MECHANISMS,
     UserAdmin,
-    offered_mechanisms,
+    check_offered,
 )
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
@@ -79,12 +78,15 @@ def set_user(
         raise InvalidArgument(f"--mechanism {mechanism!r} is not one of {', '.join(MECHANISMS)}")
     # A wrong password is reported without a cluster, too.
     password = read_password(name) if out is None else ""
-    if not yes:
-        _check_offered(session, mechanism)
+    if not yes:  # Refuse without a question, because standard input may have the password.
+        with Brokers(session) as brokers:
+            check_offered(brokers, mechanism, choice="--mechanism {}", consent="add --yes")
     outdates_own_file = name == user_in(session.properties)
     if out is None:
         with connect(UserAdmin, session) as admin:
-            admin.set_password(name, password=password, mechanism=mechanism, iterations=iterations)
+            admin.set_password(
+                name, password=password, mechanism=mechanism, iterations=iterations, force=True
+            )
     else:
         from raftlog.ops.local.security.login_files import is_own_file, set_random_password
 
@@ -103,19 +105,6 @@ def set_user(
         print_text(
             f"set the password of {name} for {mechanism}"
             + ("" if out is None else f"; its client properties are in {out}")
-        )
-
-
-def _check_offered(session: CommandSession, mechanism: str) -> None:
-    """Refuse without a question, because standard input may have the password."""
-    with Brokers(session) as brokers:
-        offered = offered_mechanisms(brokers)
-    if offered and mechanism not in offered:
-        usable = [f"use --mechanism {each}, or " for each in MECHANISMS if each in offered]
-        raise InvalidArgument(
-            f"nobody could log in with {mechanism}, because the listeners offer only "
-            f"{', '.join(sorted(offered))}; {''.join(usable)}add it to {ENABLED}. "
-            "To store the password before you do that, add --yes"
         )
 
 

@@ -32,6 +32,7 @@ from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...completion import complete_topic
+from ...hidden import note_hidden
 from ...options import TopicArguments, YesOption, parse_pairs
 from ...outcomes import of_topics, report
 from ...terminal.output import (
@@ -145,6 +146,7 @@ def list_topics(
         rows,
         as_json=session.as_json,
     )
+    note_hidden(session, rows, "topics")
 
 
 @command(app, "describe", "topics describe orders", "topics describe 'log*' --watch")

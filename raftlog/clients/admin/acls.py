@@ -20,15 +20,15 @@ from raftlog.base.protocol.acls import (
 )
 from raftlog.base.text.resemblance import resembled
 from raftlog.clients.connection.brokers import Brokers
-from raftlog.clients.connection.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.connection.wire import check, error_of
 
 from . import acl_checks
 from .arguments import Names, OnError, names_of, one_name, successes
-from .connected import Connected, connect
+from .connected import Connected
 from .queries.cluster import is_raftlog
 from .queries.partitions import topics_of
-from .users import UserAdmin
+from .users import doubtful_user, known_users
 
 if TYPE_CHECKING:
     from enum import Enum
@@ -137,11 +137,13 @@ class AclAdmin(Connected):
         cluster: bool = False,
         permission: Literal["allow", "deny"] = "allow",
         host: str | None = None,
+        force: bool = False,
         on_error: OnError[Acl] | None = None,
     ) -> list[Acl]:
         """Allow or deny a user each operation on each resource, and return the ACLs.
 
-        It is no error if an ACL already exists.
+        It is no error if an ACL already exists. A RuntimeWarning names a user or a topic that does
+        not exist, but is close to one that does. A denial for such a topic is refused.
 
         Args:
             user: A name, a principal such as `"User:alice"`, or `"*"` for everybody.
@@ -152,12 +154,13 @@ class AclAdmin(Connected):
             cluster: Create ACLs for the cluster itself.
             permission: `"allow"` or `"deny"`. A denial overrides a permission.
             host: Apply the ACLs only to connections from this IP address or network.
+            force: Accept a topic that looks misspelt, because the rule is for a later topic.
             on_error: Called with each ACL that fails, and its error. Without it, the first error is
                 raised after all have been tried.
 
         Raises:
             InvalidArgument: No operation or no resource is given, an operation is unknown, or no
-                request can match the rule.
+                request can match the rule. Also for a denial whose topic looks misspelt.
             Refused: The cluster rejects an ACL.
         """
         resources = resources_of(topics, groups, transactional_ids, cluster)
@@ -179,8 +182,15 @@ class AclAdmin(Connected):
                 f"no login can match {principal!r}: raftlog knows only users, so name each user. "
                 f"If this is the name of one, write {f'User:{principal}'!r}"
             )
-        if kind is Permission.DENY and user not in (principal, WILDCARD):
-            acl_checks.check_denied_user(user, _known_users(self._brokers))
+        names = [each.name_text for each in resources if each.kind is ResourceType.TOPIC]
+        doubts = [] if force else doubtful_topics(self._brokers, names)
+        if doubts and kind is Permission.DENY:
+            raise InvalidArgument(missed_denial(doubts, consent="pass force=True"))
+        if user not in (principal, WILDCARD):
+            users = known_users(self._brokers)
+            if kind is Permission.DENY:
+                acl_checks.check_denied_user(user, users)
+            doubts += filter(None, [doubtful_user(user, users)])
 
         creations = [
             {
@@ -203,6 +213,9 @@ class AclAdmin(Connected):
             )
             for (resource, operation), result in zip(wanted, answer.results, strict=True)
         }
+        if None in outcomes.values():
+            for doubt in doubts:
+                self._warn(doubt)
         return list(successes(outcomes, on_error))
 
     def delete_acls(
@@ -273,7 +286,7 @@ class AclAdmin(Connected):
 def doubtful_topics(brokers: Brokers, topics: Sequence[str]) -> list[str]:
     """Return a line for each name or prefix that matches no topic, but is close to one.
 
-    Such a rule may be meant for a later topic, so `create_acls` accepts it. Raises ClientError.
+    Such a rule may be meant for a later topic. Raises ClientError.
     """
     for text in topics:
         acl_checks.check_topic(text)
@@ -288,14 +301,9 @@ def doubtful_topics(brokers: Brokers, topics: Sequence[str]) -> list[str]:
     ]
 
 
-def _known_users(brokers: Brokers) -> list[str]:
-    """Return the users with a password, or none if the cluster does not tell them to this user."""
-    try:
-        return [each.name for each in connect(UserAdmin, brokers).list_users()]
-    except Unreachable:
-        raise
-    except ClientError:
-        return []
+def missed_denial(doubts: Sequence[str], *, consent: str) -> str:
+    """Return the refusal of a denial with `doubtful_topics`. `consent` says how to override it."""
+    return f"nothing was denied: {'; '.join(doubts)}. If the denial is for a later topic, {consent}"
 
 
 def _check_rules(rules: Sequence[tuple[Resource, Operation]]) -> None:

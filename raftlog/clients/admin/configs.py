@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from raftlog.base.codes import Code
+from raftlog.base.text.shell import shell_command
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import InvalidArgument, NotFound
 
 from .arguments import ConfigValue, Names, OnError, config_texts, names_of, one_name, successes
@@ -20,16 +22,19 @@ from .queries.configs import (
     SET,
     SOURCES,
     SUBTRACT,
+    TOPIC,
     VALUE_TYPES,
     Change,
     Resource,
     parse_kind,
     parse_resource,
 )
+from .retention import POLICY, RETENTION_BYTES, RETENTION_MS
 
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
 
+LIMITS: Final = (RETENTION_MS, RETENTION_BYTES)
 MARKUP: Final = r"(?i)</?[a-z][^<>]*>"
 
 
@@ -140,7 +145,8 @@ class ConfigAdmin(Connected):
         """Change some configs of one or more resources, and leave their other configs as they are.
 
         Each resource gets all changes or none. The result lists the names in `unset` that are not
-        configs of a topic, group or subscription, and so may be misspelt.
+        configs of a topic, group or subscription, and so may be misspelt. A RuntimeWarning says
+        if a new retention would delete the newest record of a key.
 
         Args:
             kind: The kind of the resources; see `describe_configs`.
@@ -171,9 +177,12 @@ class ConfigAdmin(Connected):
 
         removed = [change.name for change in changes if change.operation == DELETE]
         unknown = requests.unknown_names(self._brokers, resources[0], removed) if resources else []
+        tables = _tables_at_risk(self._brokers, resources, changes)
         outcomes = requests.alter_configs(
             self._brokers, dict.fromkeys(resources, changes), validate_only=validate_only
         )
+        if altered := [each.name for each in tables if outcomes[each] is None]:
+            self._warn(_retention_warning(altered))
         if on_error is None:
             successes(outcomes, None)
         else:
@@ -186,6 +195,28 @@ def plain_documentation(documentation: str) -> str:
     import html
 
     return html.unescape(re.sub(MARKUP, "", documentation))
+
+
+def _tables_at_risk(
+    brokers: Brokers, resources: Sequence[Resource], changes: Sequence[Change]
+) -> list[Resource]:
+    """Return the topics that keep every key only until these changes give them a retention."""
+    adds_limit = any(each.name in LIMITS and each.value != "-1" for each in changes)
+    if not adds_limit or any(each.name == POLICY for each in changes):
+        return []
+    topics = [each.name for each in resources if each.kind == TOPIC]
+    unlimited = {POLICY: "compact,delete", **dict.fromkeys(LIMITS, "-1")}
+    found = requests.visible_configs(brokers, TOPIC, topics, list(unlimited))
+    return [Resource(TOPIC, name) for name, configs in found.items() if configs == unlimited]
+
+
+def _retention_warning(topics: Sequence[str]) -> str:
+    options = [word for name in LIMITS for word in ("-c", f"{name}=-1")]
+    command = shell_command("raftlog", "topics", "alter", *options, names=topics)
+    return (
+        "with cleanup.policy=compact,delete, retention also deletes the newest record of a key, "
+        f"such as a current row of a captured table; to keep them, run: {command}"
+    )
 
 
 def _resource_of(kind: str, name: object) -> Resource:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from types import FunctionType
@@ -20,6 +20,7 @@ from raftlog.clients.connection.default_cluster import (
     servers_of_test,
 )
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.program_warnings import warn_program
 from raftlog.clients.connection.session import INLINE, TIMEOUT_S_DEFAULT, Session, parse_servers
 
 from .checked_calls import seconds_of, with_checks
@@ -55,6 +56,7 @@ class Connected:
     """
 
     _default: _Default | None = None
+    _on_warning: Callable[[str], None] | None = None
 
     def __init__(
         self,
@@ -123,6 +125,9 @@ class Connected:
     def _use(self, session: Session, brokers: Brokers | None = None) -> None:
         self._session = session
         self._brokers = brokers or Brokers(session)
+
+    def _warn(self, text: str) -> None:
+        (self._on_warning or warn_program)(text)
 
     def close(self) -> None:
         """Close all connections. A later call opens new ones."""
@@ -208,12 +213,16 @@ def _properties_of(given: Mapping[str, str | int | bool]) -> dict[str, str]:
         raise InvalidArgument(str(error)) from None
 
 
-def connect[Family: Connected](family: type[Family], to: Session | Brokers) -> Family:
+def connect[Family: Connected](
+    family: type[Family], to: Session | Brokers, *, warn: Callable[[str], None] | None = None
+) -> Family:
     """Return a family of methods for a session, or on connections that are open already.
 
-    A tool imports only the families that it needs.
+    A tool imports only the families that it needs. `warn` gets the warnings about ACLs, quotas and
+    configs, which a program gets as RuntimeWarning.
     """
     admin = family.__new__(family)
+    admin._on_warning = warn
     if isinstance(to, Brokers):
         admin._use(to.session, to)
     else:

@@ -42,6 +42,7 @@ from .queries.groups import GROUPS_PER_REQUEST_MAX, SHARE, WITHOUT_MEMBERS, Comm
 from .queries.names import kafka_names
 from .queries.offsets import OFFSET_MAX, OffsetChoice, choose_offsets
 from .queries.partitions import Choice, find_partitions, grouped, partitions_text
+from .queries.rights import among_visible
 from .queries.shares import alter_share_offsets, delete_share_offsets, share_offsets
 from .replays import replay_warning
 from .retry_topics import is_later_topic, retry_prefix
@@ -262,7 +263,8 @@ class GroupAdmin(Connected):
                 raise _no_such_group(group)
             raise NoOffsets(
                 Code.UNKNOWN_TOPIC_OR_PARTITION,
-                f"group {group} has no committed offsets: give the partitions",
+                f"group {group} has no committed offsets{among_visible(self._brokers, 'topics')}: "
+                "give the partitions",
             )
 
         keys = self._partitions_to_reset(group, choices, committed, saved)
@@ -389,7 +391,8 @@ class GroupAdmin(Connected):
                 else Code.UNKNOWN_TOPIC_OR_PARTITION
             )
             offsets = "offsets" if kind == SHARE else "committed offsets"
-            raise NoOffsets(code, f"group {group} has no {offsets} for these topics")
+            visible = among_visible(self._brokers, "topics")
+            raise NoOffsets(code, f"group {group} has no {offsets} for these topics{visible}")
         if kind == SHARE and any(choice.partitions is not None for choice in choices):
             raise InvalidArgument("a share group's offsets can only be deleted for whole topics")
         deleted = [commits[key] for key in keys if key in commits]

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import astuple, dataclass
 from typing import Final
 
-from raftlog.base.codes import ApiKey
-from raftlog.base.protocol.quotas import CLIENT_ID, IP, USER, QuotaKey
+from raftlog.base.codes import ApiKey, Code
+from raftlog.base.protocol.quotas import CLIENT_ID, IP, OF_CLIENTS, USER, QuotaKey
 from raftlog.base.text.numbers import plain_number
 from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.connection.wire import check
 
 from .arguments import Names, config_texts, names_of, one_name
 from .connected import Connected
+from .users import doubtful_user, known_users
 
 # The name of a default quota. In the protocol, that name is null.
 ALL_OTHERS: Final = "*"
@@ -93,7 +94,8 @@ class QuotaAdmin(Connected):
         """Set and remove the quotas of a user, a client id, both, or an address.
 
         All changes are made, or none. The result lists the names in `unset` that are not known
-        quotas, and so may be misspelt.
+        quotas, and so may be misspelt. A RuntimeWarning names a user that does not exist, but is
+        close to one that does.
 
         Args:
             user: The user. `"*"` sets the default for users without a quota of their own.
@@ -107,7 +109,8 @@ class QuotaAdmin(Connected):
             validate_only: Only let the cluster check the request, and change nothing.
 
         Raises:
-            InvalidArgument: No owner or no change is given, or a value is not a number.
+            InvalidArgument: No owner or no change is given, a value is not a number, or the user
+                is given as a principal, such as `User:alice`.
             Refused: The cluster rejects a quota.
         """
         entity = [
@@ -126,6 +129,12 @@ class QuotaAdmin(Connected):
             raise InvalidArgument("name the owner with user, client_id or ip")
         if not operations:
             raise InvalidArgument("no changes are given")
+        wanted = list(config_texts(quotas))
+        doubt = None
+        if wanted and user is not None and user != ALL_OTHERS:
+            users = known_users(self._brokers)
+            _check_user(user, users)
+            doubt = doubtful_user(user, users)
         request = {
             "entries": [{"entity": entity, "ops": operations}],
             "validate_only": validate_only,
@@ -133,8 +142,31 @@ class QuotaAdmin(Connected):
         (result,) = self._brokers.ask_controller(
             ApiKey.ALTER_CLIENT_QUOTAS, request, at_bootstrap=True
         ).entries
-        check(result.error_code, result.error_message)
+        is_invalid = result.error_code == Code.INVALID_REQUEST
+        reason = _misfit(wanted, is_of_address=ip is not None) if is_invalid else None
+        check(result.error_code, reason or result.error_message)
+        if doubt is not None:
+            self._warn(doubt)
         return sorted({str(each["key"]) for each in operations if each["remove"]} - set(QuotaKey))
+
+
+def _check_user(name: str, users: Collection[str]) -> None:
+    """Raise InvalidArgument for a principal, which ACLs accept. Its quota would limit nobody."""
+    kind, separator, meant = name.partition(":")
+    if separator and kind.strip().lower() == "user" and name not in users:
+        raise InvalidArgument(
+            f"a quota for {name!r} would limit nobody; write the name alone: {meant.strip()!r}"
+        )
+
+
+def _misfit(names: Sequence[str], *, is_of_address: bool) -> str | None:
+    """Explain why a cluster has refused one of these quotas, if that is because of its name."""
+    allowed = (QuotaKey.CONNECTION,) if is_of_address else OF_CLIENTS
+    owner = "an address" if is_of_address else "a user or a client id"
+    for name in names:
+        if name not in allowed:
+            return f"{owner} can't have the quota {name!r}, but only {', '.join(allowed)}"
+    return None
 
 
 def owner_of(user: str | None, client_id: str | None, ip: str | None) -> dict[str, str]:

@@ -164,6 +164,7 @@ class TransactionAdmin(Connected):
         Raises:
             ClientError: No open transaction starts there, or its coordinator knows it. In the
                 second case, use `abort_transaction`.
+            NotAuthorized: The user may not describe all transactional ids, one of which may own it.
         """
         key = partition_of(partition)
         offset = whole_number(start_offset, "start_offset", minimum=0)
@@ -179,4 +180,5 @@ class TransactionAdmin(Connected):
                 f"this transaction is not hanging: it belongs to the transactional id {owner}; "
                 "abort it by this id"
             )
+        queries.check_owners_visible(self._brokers)
         queries.write_abort_marker(self._brokers, transaction)

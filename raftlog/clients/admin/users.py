@@ -12,10 +12,13 @@ from typing import TYPE_CHECKING, Any, Final
 from raftlog.base.codes import ApiKey
 from raftlog.base.protocol.acls import Operation
 from raftlog.base.text.jaas import user_in
+from raftlog.base.text.resemblance import resembled
 from raftlog.clients.connection.brokers import Brokers
-from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused
+from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused, Unreachable
+from raftlog.clients.connection.unknown_outcomes import is_outcome_unknown
 from raftlog.clients.connection.wire import check
 
+from .acl_checks import NAMED_MAX
 from .arguments import is_sendable, one_name, whole_number
 from .connected import Connected
 from .grants import Grant, grants_of, remove_grants
@@ -77,6 +80,7 @@ class UserAdmin(Connected):
         password: str,
         mechanism: str = MECHANISM_DEFAULT,
         iterations: int = ITERATIONS_DEFAULT,
+        force: bool = False,
     ) -> None:
         """Create a user, or change its password for one mechanism.
 
@@ -87,9 +91,11 @@ class UserAdmin(Connected):
             password: The new password. Only a salted hash of it is sent.
             mechanism: `"SCRAM-SHA-256"` or `"SCRAM-SHA-512"`.
             iterations: How often the password is hashed. More make a stolen hash harder to use.
+            force: Accept a mechanism that no listener offers yet.
 
         Raises:
-            InvalidArgument: The password is empty, or the mechanism is unknown.
+            InvalidArgument: The password is empty, or the mechanism is unknown. Also if the
+                listeners offer only other mechanisms, so that the user could not log in.
             Refused: The cluster rejects the user's name or the number of iterations, or the nodes
                 log in to each other as this user with another password.
         """
@@ -105,12 +111,17 @@ class UserAdmin(Connected):
             raise InvalidArgument(
                 f"{iterations} iterations are too many; Kafka accepts 4096 to 16384"
             )
+        name = one_name(user, "user")
+        if not force:
+            check_offered(
+                self._brokers, mechanism, choice="mechanism={!r}", consent="pass force=True"
+            )
 
         number, algorithm = MECHANISMS[mechanism]
         salt = secrets.token_bytes()
         salted = hashlib.pbkdf2_hmac(algorithm, password.encode(), salt, iterations)
         upsertion = {
-            "name": one_name(user, "user"),
+            "name": name,
             "mechanism": number,
             "iterations": iterations,
             "salt": salt,
@@ -150,13 +161,52 @@ class UserAdmin(Connected):
                 deletion = {"name": user, "mechanism": number}
                 _alter(self._brokers, {"deletions": [deletion], "upsertions": []})
         except ClientError as error:
-            if isinstance(error, Refused) or not grants:
+            is_refused = isinstance(error, Refused) and not is_outcome_unknown(error)
+            if is_refused or not grants:
                 raise
             raise _unfinished(user, error) from error
         try:
             remove_grants(self._brokers, user, grants)
         except ClientError as error:
             raise _unfinished(user, error) from error
+
+
+def check_offered(brokers: Brokers, mechanism: str, *, choice: str, consent: str = "") -> None:
+    """Raise InvalidArgument if nobody could log in with a mechanism.
+
+    The advice uses the words of the caller's interface: `choice` is the format that selects a
+    mechanism, and `consent` is the way to override the refusal, if there is one.
+    """
+    offered = offered_mechanisms(brokers)
+    if offered and mechanism not in offered:
+        usable = [f"use {choice.format(each)}, or " for each in MECHANISMS if each in offered]
+        override = f". To store the password before you do that, {consent}" if consent else ""
+        raise InvalidArgument(
+            f"nobody could log in with {mechanism}, because the listeners offer only "
+            f"{', '.join(sorted(offered))}; {''.join(usable)}add it to {ENABLED}{override}"
+        )
+
+
+def known_users(brokers: Brokers) -> list[str]:
+    """Return the users with a password, or none if the cluster does not tell them to this user."""
+    try:
+        return [each.user for each in _describe(brokers, None)]
+    except Unreachable:
+        raise
+    except ClientError:
+        return []
+
+
+def doubtful_user(name: str, users: Sequence[str]) -> str | None:
+    """Return a warning if a name is none of the `known_users`, but is close to one.
+
+    It may still be right, because a user can also log in with PLAIN, a certificate or OAuth.
+    """
+    if name in users or not (similar := resembled(name, users)):
+        return None
+    return (
+        f"no user {name!r} has a password here, but it is close to {', '.join(similar[:NAMED_MAX])}"
+    )
 
 
 def offered_mechanisms(brokers: Brokers) -> set[str]:

@@ -21,6 +21,7 @@ Requests
     parallel.py         asks several brokers at the same time
     deadlines.py        one deadline for all the waits of a call
     outages.py          lets a watch outlast an outage
+    unknown_outcomes.py says when a change that has failed may be made nevertheless
     locks.py            a wait for a lock that Ctrl-C can't leave locked
     topic_changes.py    how soon writers learn that a topic has changed
     kafka_releases.py   which release of Kafka a request needs, for errors

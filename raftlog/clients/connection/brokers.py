@@ -40,6 +40,12 @@ from .lookups import (
 )
 from .parallel import in_parallel
 from .session import RETRY_PAUSE_S, Session
+from .unknown_outcomes import (
+    is_change,
+    is_outcome_unknown,
+    mark_uncertain_codes,
+    with_unknown_outcome,
+)
 from .wire import WireClient, check, error_of
 
 if TYPE_CHECKING:
@@ -140,6 +146,8 @@ class Brokers:
         Raises Unreachable, ClientError. If the request is not `repeatable`, a lost response raises
         Transient. `retry` then does not resend it, because it may have been carried out.
         Long-running work tries again from its start, and so finds out.
+
+        The error of a change says if its outcome is unknown: see unknown_outcomes.py.
         """
         if node_id is None:
             self._leave_stale_broker()
@@ -147,13 +155,16 @@ class Brokers:
             # This is outside the `try`. If it fails, the request was not sent and is safe to retry.
             client.supported_versions()
             try:
-                return client.request(
+                answer = client.request(
                     api_key, fields, version_min=version_min, version_max=version_max
                 )
             except Unreachable as error:
-                if repeatable:
+                if not is_change(api_key, fields):
                     raise
-                raise Transient(f"{error}; the request may have been carried out") from None
+                raise with_unknown_outcome(error if repeatable else Transient(str(error))) from None
+        if is_change(api_key, fields):
+            mark_uncertain_codes(answer)
+        return answer
 
     def pipeline(
         self,
@@ -438,12 +449,16 @@ class Brokers:
         An error is retriable if it means that a leader, a coordinator or a connection is changing.
         """
         deadline_s = monotonic_s() + limited(self.retry_s)
+        is_unknown = False  # True if an attempt may have made a change.
         while True:
             try:
                 return ask()
-            except (Unreachable, Refused) as error:
+            except ClientError as error:
                 if not is_retriable(error) or monotonic_s() + RETRY_PAUSE_S >= deadline_s:
+                    if is_unknown and not _is_refusal(error):
+                        raise with_unknown_outcome(error) from None
                     raise
+                is_unknown = is_unknown or is_outcome_unknown(error)
             time.sleep(RETRY_PAUSE_S)
 
     def ask_leaders[T](
@@ -468,8 +483,18 @@ class Brokers:
         outcomes: dict[TopicPartition, T | ClientError] = {}
         pending = list(partitions)
         while pending:
-            leaders = leaders or self.leaders({partition.topic for partition in pending})
-            outcomes.update(self._ask_leaders_once(pending, ask, leaders))
+            try:
+                leaders = leaders or self.leaders({partition.topic for partition in pending})
+                found = self._ask_leaders_once(pending, ask, leaders)
+            except ClientError as error:
+                if any(map(is_outcome_unknown, outcomes.values())):
+                    raise with_unknown_outcome(error) from None
+                raise
+            for key, each in found.items():
+                was_unknown = is_outcome_unknown(outcomes.get(key))
+                if was_unknown and isinstance(each, ClientError) and not _is_refusal(each):
+                    found[key] = with_unknown_outcome(each)
+            outcomes.update(found)
             leaders = None  # They may change before the next attempt.
             pending = [key for key in pending if is_retriable(outcomes[key], retried_codes)]
             if pending and monotonic_s() + RETRY_PAUSE_S >= deadline_s:
@@ -544,6 +569,11 @@ def leaders_or_errors(metadata: Fields) -> Leaders:
         partition: NO_LEADER if leader == NO_NODE else leader
         for partition, leader in leaders_in(metadata).items()
     }
+
+
+def _is_refusal(error: ClientError) -> bool:
+    """True if a server has decided against a request."""
+    return isinstance(error, Refused) and not is_retriable(error)
 
 
 def is_retriable(outcome: object, codes: Collection[int] = RETRIABLE_CODES) -> bool:

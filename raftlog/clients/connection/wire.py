@@ -36,6 +36,7 @@ from .errors import (
 )
 from .kafka_releases import OLDEST, needed_release
 from .locks import run_locked
+from .unknown_outcomes import UncertainCode, with_unknown_outcome
 
 if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
@@ -454,7 +455,8 @@ def error_of(code: int, message: str | None = None) -> Refused | None:
 
     text = message or MEANINGS.get(int(code)) or str(error_for(int(code))).replace("_", " ")
     fix = FIXES.get(int(code))
-    return Refused(int(code), text if fix is None else f"{text.rstrip('.')}: {fix}")
+    error = Refused(int(code), text if fix is None else f"{text.rstrip('.')}: {fix}")
+    return with_unknown_outcome(error) if isinstance(code, UncertainCode) else error
 
 
 def check(code: int, message: str | None = None, *, about: object = None) -> None:

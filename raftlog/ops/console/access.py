@@ -6,10 +6,11 @@ the reason instead of an error.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from typing import Any, Final, NamedTuple
 
 from starlette.requests import Request
+from starlette.responses import Response
 
 from raftlog.base.codes import Code
 from raftlog.base.config.node import super_users_of
@@ -19,10 +20,11 @@ from raftlog.clients.admin.acls import Acl, AclAdmin
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.grants import ALLOW_EVERYONE
 from raftlog.clients.admin.queries.configs import BROKER, Resource, describe_configs
+from raftlog.clients.admin.users import doubtful_user, known_users
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import NotAuthorized, Refused
 
-from .page import cluster_of, if_possible
+from .page import cluster_of, if_possible, own_path, render
 
 SUPER_USERS: Final = "super.users"
 
@@ -96,6 +98,37 @@ async def seen[T](
                 allow_command(user or "USER", operation),
             )
         raise
+
+
+async def remarks_on_user(request: Request, name: str | None) -> list[str]:
+    """Say if a rule names none of the users with a password, unless `Admin` warns of that."""
+    if name is None or name == WILDCARD or ":" in name:
+        return []
+    users = await if_possible(cluster_of(request).ask(known_users))
+    if not users or name in users or doubtful_user(name, users):
+        return []
+    return [f"no user {name!r} has a password here"]
+
+
+def way_back(fields: Mapping[str, str], default: str) -> str:
+    """Return the address of the page on which a row's button was pressed."""
+    return own_path(fields.get("back") or default)
+
+
+def ask_to_remove(
+    request: Request, fields: Mapping[str, str], *, back: str, question: str, effect: str
+) -> Response:
+    """Ask before the removal of a rule for everybody. The answer has the field `confirmed`."""
+    return render(
+        request,
+        "pages/confirm_removal.html",
+        tab="",
+        fields=fields,
+        back=back,
+        question=question,
+        effect=effect,
+        status=409,
+    )
 
 
 def allow_command(user: str, operation: str) -> str:

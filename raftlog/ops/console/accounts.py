@@ -128,6 +128,10 @@ class Accounts:
         return self._key is None and not self.has_passwords
 
     @property
+    def has_key(self) -> bool:
+        return self._key is not None
+
+    @property
     def has_passwords(self) -> bool:
         """True if people can sign in with a name and a password."""
         return has_logins(self._properties) and self.mechanism in WITH_PASSWORDS

@@ -223,6 +223,18 @@ class Cluster:
         self._answers.clear()
         self._in_flight.clear()
 
+    def forget_if_changed(self, name: Hashable, state: object) -> bool:
+        """Drop the cached answer unless `state` is that of the last call.
+
+        Returns True if there was such a call with another state.
+        """
+        states: dict[Hashable, object] = self.kept("states", dict)
+        earlier, states[name] = states.get(name), state
+        if earlier != state:
+            self._answers.pop(name, None)
+            self._in_flight.pop(name, None)
+        return earlier not in (None, state)
+
     def close(self) -> None:
         self.poller.close()
         with self._lock:

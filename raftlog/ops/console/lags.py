@@ -66,10 +66,12 @@ def described(brokers: Brokers, name: str) -> GroupDescription:
     admin = connect(GroupAdmin, brokers)
     try:
         return admin.describe_group(name)
-    except Refused:
+    except Refused as error:
         listed = next(
             (group for group in admin.list_groups(with_lag=False) if group.name == name), None
         )
-    if listed is None:
-        raise NotFound(Code.GROUP_ID_NOT_FOUND, f"no such group: {name}")
+        if listed is None and isinstance(error, NotFound):
+            raise NotFound(Code.GROUP_ID_NOT_FOUND, f"no such group: {name}") from None
+        if listed is None:  # A user without the right can't know whether the group exists.
+            raise
     return GroupDescription(name, listed.state or "unknown", listed.type)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
@@ -29,6 +29,7 @@ from raftlog.pipelines.job_state.kinds import KINDS, properties_of
 
 from .accounts import Account
 from .cluster import Busy, Cluster
+from .lag_figures import lag_of
 from .markup import preview, readable
 from .proxied import ROOT
 from .refill import Submitted, with_input
@@ -111,14 +112,22 @@ def done(path: str, notice: str = "", *, problem: str = "") -> Response:
 
 
 async def changed(
-    request: Request, path: str, notice: str, change: Callable[[Brokers], object]
+    request: Request,
+    path: str,
+    notice: str,
+    change: Callable[[Brokers], object],
+    *,
+    remarks: Sequence[str] = (),
 ) -> Response:
-    """Change the cluster, and redirect to `path` with the notice or with the error."""
+    """Change the cluster, and redirect to `path` with the notice or with the error.
+
+    `remarks` follow the notice. `change` may add to them.
+    """
     try:
         await cluster_of(request).do(change)
     except ClientError as error:
         return done(path, problem=str(error))
-    return done(path, notice)
+    return done(path, "; ".join((notice, *remarks)))
 
 
 async def form_of(request: Request) -> dict[str, str]:
@@ -172,6 +181,16 @@ def linked(request: Request, **changes: object) -> str:
     return "?" + urlencode(kept, doseq=True)
 
 
+def own_address(request: Request, **changes: object) -> str:
+    """Return the path and the query of this page, to come back to it. See `linked`."""
+    return quote(request.scope["path"]) + linked(request, **changes).removesuffix("?")
+
+
+def own_path(path: str) -> str:
+    """Return the path if it stays on this site, or else "/". `//example.com` would leave it."""
+    return path if path.startswith("/") and not path.startswith(("//", "/\\")) else "/"
+
+
 def path_part(name: str) -> str:
     """Encode a name as one segment of a URL path.
 
@@ -205,6 +224,7 @@ def environment() -> Environment:
         "counted": counted,
         "data": printable,
         "duration": duration_text,
+        "lag": lag_of,
         "number": lambda value: "-" if value is None else f"{value:,}",
         "part": path_part,
         "preview": preview,
@@ -215,6 +235,7 @@ def environment() -> Environment:
     }
     found.globals |= {
         "linked": linked,
+        "own_address": own_address,
         "properties_of": properties_of,
         "JOB_LABELS": {name: kind.label for name, kind in KINDS.items()},
     }

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlencode
 
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
@@ -19,7 +21,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from raftlog.base.errors import RaftlogError
-from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.errors import ClientError, LoginRefused
 from raftlog.clients.connection.session import Session
 from raftlog.clients.records.schemas.registry_access import open_registry
 from raftlog.ops.local.up.lazy_console import KEY_PARAMETER
@@ -27,7 +29,7 @@ from raftlog.ops.local.up.lazy_console import KEY_PARAMETER
 from .accounts import OUTAGES, Accounts
 from .cluster import Workers
 from .guard import SAFE_METHODS, Guard
-from .page import done, form_of, linked, render, status_of
+from .page import done, form_of, linked, own_address, own_path, render, status_of
 from .pages import PAGES, TABS, overview, topics
 from .pages.schemas import TAB as SCHEMAS
 from .problems import problem_page, show_problem, show_status, show_unexpected
@@ -40,6 +42,8 @@ SIGN_OUT: Final = "/sign-out"
 THEME: Final = "/theme"
 WITHOUT_CLUSTER: Final = (SIGN_IN, SIGN_OUT, THEME)  # These need no valid login.
 COOKIE: Final = "raftlog-console"
+# What brokers say after a login with SCRAM and with PLAIN.
+WRONG_PASSWORD: Final = re.compile("invalid credentials|Invalid username or password")
 THEMES: Final = ("", "light", "dark")
 
 _log = logging.getLogger(__name__)
@@ -152,9 +156,20 @@ class SignedIn:
                 self._accounts.close(token)
                 request.state.account = None
         if request.state.account is None and scope["path"] != SIGN_IN:
-            await RedirectResponse(SIGN_IN, status_code=303)(scope, receive, send)
+            await RedirectResponse(sign_in_address(request), status_code=303)(scope, receive, send)
             return
         await self._app(scope, receive, send)
+
+
+def sign_in_address(request: Request) -> str:
+    """Return the address of the sign-in page, which then leads to the page of this request."""
+    wanted = {}
+    if request.method == "GET":  # A form is not submitted again.
+        if (address := own_address(request, **{KEY_PARAMETER: None})) != "/":
+            wanted["next"] = address
+        if KEY_PARAMETER in request.query_params:
+            wanted["key"] = "invalid"
+    return f"{SIGN_IN}?{urlencode(wanted)}".removesuffix("?")
 
 
 def cookie_name(request: Request) -> str:
@@ -176,15 +191,18 @@ async def sign_in(request: Request) -> Response:
         fields = await form_of(request)
         user = fields.get("user", "")
         try:
-            return signed_in(request, await accounts.open(user, fields.get("password", "")), "/")
+            token = await accounts.open(user, fields.get("password", ""))
+            return signed_in(request, token, own_path(request.query_params.get("next", "/")))
         except ClientError as error:
-            problem = str(error)
+            is_wrong = isinstance(error, LoginRefused) and WRONG_PASSWORD.search(str(error))
+            problem = "Wrong user or password." if is_wrong else str(error)
     return render(
         request,
         "layout/sign_in.html",
         accounts=accounts,
         user=user,
         problem=problem,
+        has_invalid_key="key" in request.query_params,
         has_ended=request.state.account is None and cookie_name(request) in request.cookies,
         status=403 if problem else 200,
     )
@@ -205,8 +223,3 @@ async def choose_theme(request: Request) -> Response:
     if theme in THEMES:
         response.set_cookie("theme", theme, max_age=365 * 86400, httponly=True, samesite="lax")
     return response
-
-
-def own_path(path: str) -> str:
-    """Return the path if it stays on this site, or else "/". `//example.com` would leave it."""
-    return path if path.startswith("/") and not path.startswith(("//", "/\\")) else "/"

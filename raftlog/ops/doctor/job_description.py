@@ -59,7 +59,7 @@ def describe_job(brokers: Brokers, name: str) -> JobDescription:
     if job is None:
         raise NotFound(
             Code.UNKNOWN_TOPIC_OR_PARTITION,
-            f"there is no job {name}; `raftlog jobs` lists the jobs",
+            f"there is no job {name}; `raftlog jobs` lists those that this user may see",
         )
     shown = as_configured(job)
     bad_records = [

@@ -163,7 +163,7 @@ def test_a_lost_response_does_not_hide_a_deletion(cluster: Cluster, admin: Admin
     ):
         with (
             cluster.lose_response(api, times=1),
-            pytest.raises(ClientError, match="may have been carried out"),
+            pytest.raises(ClientError, match="the outcome is unknown"),
         ):
             delete("dora")
 

@@ -68,7 +68,7 @@ def test_a_deletion_is_not_repeated_after_a_lost_response(cluster: Cluster, admi
     admin.alter_offsets("gone", offsets={("a", 0): 0})
     with (
         cluster.lose_response("DeleteGroups", times=1),
-        pytest.raises(ClientError, match="may have been carried out"),
+        pytest.raises(ClientError, match="the outcome is unknown"),
     ):
         admin.delete_group("gone")
 

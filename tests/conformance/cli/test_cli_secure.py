@@ -356,7 +356,7 @@ def check_console(admin: Path, *, password: str) -> None:
         assert browser.get("/topics").url.path == "/sign-in"
         refused = browser.post("/sign-in", data={"user": "app", "password": "wrong"})
         assert refused.status_code == 403
-        assert "the login as &#39;app&#39; failed" in refused.text
+        assert "Wrong user or password" in refused.text
         assert (
             "Sign out" in browser.post("/sign-in", data={"user": "app", "password": password}).text
         )

@@ -162,7 +162,8 @@ def test_set_list_and_unset_quotas(cli: CommandLine) -> None:
     cli("quotas", "unset", "producer_byte_rate", "request_percentage", "-u", "alice", "-c", "*")
     assert cli.json("quotas", "list", "--user", "alice") == []
     assert cli.errors("quotas", "set", "speed=1", "-u", "alice") == [
-        "speed of user alice: Invalid configuration key speed"
+        "speed of user alice: a user or a client id can't have the quota 'speed', but only "
+        "producer_byte_rate, consumer_byte_rate, request_percentage, controller_mutation_rate"
     ]
     assert cli.errors("quotas", "set", "request_percentage=inf", "-u", "alice", status=2) == [
         "request_percentage: 'inf' is not a number"

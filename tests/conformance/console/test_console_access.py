@@ -106,7 +106,7 @@ def test_acls(browser: TestClient, cli: CommandLine) -> None:
         browser.get("/access/acls", params={"name": "bills-2026"}).text.count(">Remove<") == 2 + 1
     ), "the prefix counts for it"
     assert browser.get("/access/acls", params={"type": "group"}).text.count(">Remove<") == 1 + 1
-    for row in cli.json("acls", "list"):
+    for row in (each | {"confirmed": "1"} for each in cli.json("acls", "list")):
         assert (
             message_in(browser.post("/access/acls/remove", data=row).text).startswith("removed")
             or row["user"] == "alice"
@@ -126,7 +126,8 @@ def test_acls(browser: TestClient, cli: CommandLine) -> None:
 def test_the_way_back_from_removing_an_acl_keeps_the_user(browser: TestClient) -> None:
     acl = {"user": "a&b+c#d", "type": "topic", "name": "t", "operation": "read", "host": "*"}
     browser.post("/access/acls", data=acl)
-    page = browser.post("/access/acls/remove", data=acl | {"back": "1"})
+    listed = browser.get("/access/acls", params={"user": acl["user"]}).text
+    page = browser.post("/access/acls/remove", data=hidden_in(listed, ">Remove<"))
     assert message_in(page.text).startswith("removed")
     assert dict(page.url.params) == {"user": "a&b+c#d"}
 

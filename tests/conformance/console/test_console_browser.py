@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 import pytest
-from browsing import buttons, complete, inputs, old_state, sessions, unchanged
+from browsing import buttons, complete, inputs, old_state, rights, sessions, unchanged
 from browsing.pages import TIMEOUT_MS, opened_page, press, serving
 from command_line import unique
 from confluent_kafka import Consumer, Producer
@@ -70,6 +70,9 @@ class TestButtons(buttons.Checks): ...
 
 
 class TestSessions(sessions.Checks): ...
+
+
+class TestRights(rights.Checks): ...
 
 
 class TestOldState(old_state.Checks): ...

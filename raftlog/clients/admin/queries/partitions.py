@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -144,13 +145,28 @@ def find_topics(
     if all(PATTERN_CHARACTERS.isdisjoint(name) for name in names):
         return list(dict.fromkeys(names))
     eligible = topics_of(brokers.retry(brokers.metadata), internal=False)
-    return list(
-        dict.fromkeys(
-            found
-            for name in names
-            for found in _names(name, {name: None}, eligible, must_match=True, matches=matches)
+    with _missed_patterns(brokers, names):
+        return list(
+            dict.fromkeys(
+                found
+                for name in names
+                for found in _names(name, {name: None}, eligible, must_match=True, matches=matches)
+            )
         )
-    )
+
+
+@contextmanager
+def _missed_patterns(brokers: Brokers, names: Iterable[str]) -> Iterator[None]:
+    """Make the error about a pattern without a match say if ACLs may have hidden its topics."""
+    try:
+        yield
+    except NotFound as error:
+        patterns = (name for name in names if not PATTERN_CHARACTERS.isdisjoint(name))
+        if all(str(error) != str(no_such_topic(each)) for each in patterns):
+            raise
+        from .rights import among_visible  # It loads the protocol, which is slow.
+
+        raise NotFound(error.code, f"{error}{among_visible(brokers, 'topics')}") from None
 
 
 def find_partitions(
@@ -158,7 +174,8 @@ def find_partitions(
 ) -> list[TopicPartition]:
     """Look up the chosen partitions in the cluster. Raises ClientError."""
     try:
-        return choose_partitions(brokers.retry(brokers.metadata), choices, internal=internal)
+        with _missed_patterns(brokers, (choice.topic for choice in choices)):
+            return choose_partitions(brokers.retry(brokers.metadata), choices, internal=internal)
     except NotFound:
         # The list of all topics leaves out those that the caller may not see. Ask for them by
         # name, so that a missing permission is not reported as a missing topic.

@@ -6,8 +6,9 @@ from collections.abc import Collection, Iterable, Sequence
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicName
-from raftlog.base.protocol.acls import Operation
+from raftlog.base.protocol.acls import Operation, PatternType, Permission, ResourceType
 from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.connection.lookups import metadata_request
 
 
@@ -25,6 +26,28 @@ def lacking_rights(
         if missing := missing_operations(granted, needed):
             found[topic.name] = f"the user lacks {', '.join(missing)} on the topic {topic.name}"
     return found
+
+
+def may_hide(brokers: Brokers) -> bool:
+    """True if the cluster has ACLs, so that its lists silently leave out what they forbid."""
+    request = {
+        "resource_type_filter": ResourceType.CLUSTER,
+        "resource_name_filter": None,
+        "pattern_type_filter": PatternType.ANY,
+        "principal_filter": None,
+        "host_filter": None,
+        "operation": Operation.ANY,
+        "permission_type": Permission.ANY,
+    }
+    try:
+        return bool(brokers.ask(ApiKey.DESCRIBE_ACLS, request).error_code != Code.SECURITY_DISABLED)
+    except ClientError:
+        return True
+
+
+def among_visible(brokers: Brokers, what: str) -> str:
+    """Return the end of an error that says "none", if ACLs may have hidden some of `what`."""
+    return f", among the {what} that this user may see" if may_hide(brokers) else ""
 
 
 def missing_operations(granted: int, needed: Iterable[Operation]) -> list[str]:

@@ -225,7 +225,7 @@ def _open_in(key: TopicPartition, producers: Iterable[ProducerState]) -> list[Op
 def hanging_among(
     brokers: Brokers, transactions: Sequence[OpenTransaction]
 ) -> list[OpenTransaction]:
-    """Return the transactions that no coordinator will end."""
+    """Return the transactions that no coordinator will end. See `check_owners_visible`."""
     owned = owners_of(brokers, transactions)
     unknown = [one for one in transactions if one not in owned]
     if not unknown:
@@ -240,7 +240,24 @@ def hanging_among(
             continue
         if all(each.start_offset != one.start_offset for each in found):
             ended.add(one)
-    return [one for one in unknown if one not in ended]
+    hanging = [one for one in unknown if one not in ended]
+    if hanging:
+        check_owners_visible(brokers)
+    return hanging
+
+
+def check_owners_visible(brokers: Brokers) -> None:
+    """Raise NotAuthorized if ACLs hide transactional ids, whose transactions would seem to hang."""
+    # Only an ACL for all ids is likely to match this name. Any broker checks the ACLs.
+    request = {"transactional_ids": ["~any"]}
+    answer = brokers.retry(lambda: brokers.ask(ApiKey.DESCRIBE_TRANSACTIONS, request))
+    code = answer.transaction_states[0].error_code
+    if code == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED:
+        check(
+            code,
+            "an open transaction may hang, or belong to a transactional id that this user may not "
+            "see. To tell that, it needs describe on all transactional ids",
+        )
 
 
 def owners_of(

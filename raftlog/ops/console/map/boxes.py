@@ -20,6 +20,7 @@ from raftlog.pipelines.job_state.owners import is_bookkeeping
 from raftlog.pipelines.job_state.problems import CAUSES, Cause, Problem
 from raftlog.pipelines.job_state.reports import JobStatus, idle_since_ms
 
+from ..lag_figures import lag_of
 from .survey import Survey
 
 FOLDED_MIN: Final = 3  # So many topics with the same writers and readers become one box.
@@ -41,6 +42,7 @@ class Box:
     age_s: float | None = None  # Since a topic's last record, or since a step has ended.
     waited_s: float | None = None  # The age of the next record of a group without consumers.
     lag: int | None = None
+    lag_bound: str = ""  # The text before a lag that is not exact.
     rate: float | None = None
     refusal: str = ""  # The last request that an HTTP input has refused.
     topics: Sequence[str] = ()
@@ -176,8 +178,10 @@ class _Builder:
         role = self._survey.groups[name]
         summary = self._survey.summaries[name]
         box = self._add("group", role.kind, name)
-        box.lag = summary.lag_max
-        box.rate = self._rate([f"group {name}"])
+        box.lag, box.lag_bound = lag_of(summary)
+        has_members = summary.state not in WITHOUT_MEMBERS
+        # Without members, it may be a reset that moves the offsets.
+        box.rate = self._rate([f"group {name}"]) if has_members else None
         for topic in role.reads:
             self._readers[topic].append(box)
         for topic in role.writes:
@@ -187,7 +191,7 @@ class _Builder:
             box.waited_s = self._age_s(self._survey.unread_ms[name])
         box.state, box.health, problem = group_verdict(
             role.kind,
-            has_members=summary.state not in WITHOUT_MEMBERS,
+            has_members=has_members,
             lag=box.lag,
             partition_count=sum(self._survey.partition_counts.get(each, 0) for each in role.reads),
             still_s=self._survey.still_s.get(f"group {name}", 0),
@@ -254,7 +258,8 @@ def _group_finding(group: Box, problem: Problem) -> Finding:
         extent = f"Records have waited for its commit for {waited}."
     else:
         text = f"{subject} has {group.state}"
-        extent = f"It is {counted(int(problem.figures['records']), 'record')} behind."
+        records = counted(int(problem.figures["records"]), "record")
+        extent = f"It is {group.lag_bound}{records} behind."
     entry = CAUSES[problem.code]
     return Finding(
         entry.level,

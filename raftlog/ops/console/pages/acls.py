@@ -4,19 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, Final, Literal
-from urllib.parse import urlencode
 
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from raftlog.base.protocol.acls import CLUSTER_NAME
-from raftlog.clients.admin.acls import OPERATIONS, AclAdmin, resource_text
+from raftlog.base.protocol.acls import CLUSTER_NAME, WILDCARD
+from raftlog.clients.admin.acls import (
+    OPERATIONS,
+    AclAdmin,
+    doubtful_topics,
+    missed_denial,
+    resource_text,
+)
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
-from ..access import Hidden, acls_for, policy_of, seen
+from ..access import Hidden, acls_for, ask_to_remove, policy_of, remarks_on_user, seen, way_back
 from ..lists import Column, listed
 from ..page import changed, cluster_of, done, fields_of, form_of, if_possible, linked, render
 
@@ -39,6 +44,11 @@ USUAL: Final = (
     "alter-configs",
     "all",
 )
+# For each permission, its verb and the effect of removing such an ACL for everybody.
+FOR_EVERYBODY: Final = {
+    "allow": ("allows", "All users lose this right, unless another ACL gives it to them."),
+    "deny": ("denies", "All users then get what the other ACLs allow them."),
+}
 COLUMNS: Final = {
     "name": Column("User", lambda row: (row.user, row.resource_type, row.resource_name))
 }
@@ -107,12 +117,19 @@ async def change(request: Request) -> Response:
     if kind == "cluster" and name not in ("", CLUSTER_NAME):
         return done(path, problem="the cluster has no name: clear Name, or choose another type")
 
+    is_forced = "force" in given
+    remarks: list[str] = []
+
     def do(brokers: Brokers) -> None:
-        connect(AclAdmin, brokers).create_acls(
+        is_checked = (permission, kind) == ("deny", "topic") and not is_forced
+        if is_checked and (doubts := doubtful_topics(brokers, [name])):
+            raise InvalidArgument(missed_denial(doubts, consent='tick "for a later topic"'))
+        connect(AclAdmin, brokers, warn=remarks.append).create_acls(
             user,
             operations=operations,
             permission=permission,
             host=host or None,
+            force=is_forced,
             **resource_of(kind, name),
         )
 
@@ -120,22 +137,31 @@ async def change(request: Request) -> Response:
     notice = f"{user} {verb} {', '.join(operations)}: {resource_text(kind, name)}"
     if (await policy_of(request)).is_super(user):
         notice = f"the ACL is added, but has no effect: {user} is a super user"
-    elif permission == "allow":
+        return await changed(request, path, notice, do)
+    remarks += await remarks_on_user(request, user)
+    if permission == "allow":
         others = cluster_of(request).ask(acls_for, user, **resource_of(kind, name))
         for acl in await if_possible(others) or ():
             overlaps = acl.operation in operations or "all" in (acl.operation, *operations)
             if acl.permission == "deny" and overlaps:
                 notice = f"the ACL is added, but another one overrides it where both apply: {acl}"
-    return await changed(request, path, notice, do)
+    return await changed(request, path, notice, do, remarks=remarks)
 
 
 async def remove(request: Request) -> Response:
-    """Remove one ACL."""
+    """Remove one ACL. If it is for everybody, ask first."""
     row = await form_of(request)
     user, operation, kind, name, host = (
         row.get(key, "") for key in ("user", "operation", "type", "name", "host")
     )
     permission = permission_in(row)
+    path = way_back(row, PATH)
+    if user.removeprefix("User:") == WILDCARD and "confirmed" not in row:
+        verb, effect = FOR_EVERYBODY[permission]
+        rule = f"{verb} everybody {operation} on {resource_text(kind, name)}"
+        return ask_to_remove(
+            request, row, back=path, question=f"Remove the ACL that {rule}?", effect=effect
+        )
 
     def do(brokers: Brokers) -> None:
         deleted = connect(AclAdmin, brokers).delete_acls(
@@ -144,7 +170,6 @@ async def remove(request: Request) -> Response:
         if not deleted:
             raise ClientError("this ACL was removed before")
 
-    path = f"{PATH}?{urlencode({'user': user})}" if row.get("back") else PATH
     return await changed(
         request, path, f"removed: {user} {permission} {operation} {resource_text(kind, name)}", do
     )

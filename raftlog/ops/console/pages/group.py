@@ -26,6 +26,7 @@ from raftlog.clients.admin.queries.offsets import OFFSET_MAX
 from raftlog.clients.admin.queries.partitions import partitions_text
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError, InvalidArgument, NotFound
+from raftlog.clients.connection.unknown_outcomes import is_outcome_unknown
 from raftlog.clients.records.dead_letters.names import POSITION_GROUP_SUFFIX
 from raftlog.ops.doctor.group_progress import STUCK_S, GroupProgress, reader_of
 from raftlog.pipelines.job_state.group_deletion import GuardedGroupAdmin
@@ -317,8 +318,9 @@ def carry_out(brokers: Brokers, name: str, plan: Mapping[TopicPartition, int | N
     action = "reset: the consumers can start again" if to_commit else "deleted"
     text = f"{counted(len(plan) - len(failed), 'offset')} {action}"
     if failed:
+        rest = "perhaps not" if any(map(is_outcome_unknown, failed.values())) else "not"
         raise ClientError(
-            f"{text}, {len(failed):,} not: "
+            f"{text}, {len(failed):,} {rest}: "
             + "; ".join(f"{key}: {problem}" for key, problem in list(failed.items())[:5])
         )
     return text

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import heapq
 from collections import Counter
+from collections.abc import Hashable
 from typing import Any, Final, NamedTuple
 
 from starlette.requests import Request
@@ -25,7 +26,7 @@ from raftlog.pipelines.job_state.owners import is_bookkeeping
 from .. import archive
 from ..cluster import Cluster
 from ..node_metrics import memory_by_node
-from ..page import cluster_of, render
+from ..page import REFRESH_HEADER, cluster_of, render
 from ..rates import Rates
 from .groups import is_internal_row, list_groups
 
@@ -78,6 +79,8 @@ def survey(brokers: Brokers, evidence: Evidence) -> Survey:
             broker.broker_id: f"{broker.host}:{broker.port}"
             for broker in registered_brokers(brokers)
         }
+    # Without a quorum, nobody takes a node that does not answer off the list of live brokers.
+    absent = evidence.absences.keys() - evidence.blocked
     nodes = [
         Node(
             node_id,
@@ -85,7 +88,7 @@ def survey(brokers: Brokers, evidence: Evidence) -> Survey:
             is_broker=node_id in addresses,
             is_controller=node_id in voters,
             is_active=node_id == evidence.controller,
-            is_up=node_id in live or node_id not in addresses,
+            is_up=(node_id in live or node_id not in addresses) and node_id not in absent,
             leads=leads[node_id],
             in_sync=in_sync[node_id],
             hosted=hosted[node_id],
@@ -149,8 +152,19 @@ async def overview(request: Request) -> Response:
 async def survey_of(cluster: Cluster) -> Survey:
     evidence = await cluster.evidence()
     # A survey from before a failure or a repair is not shown after it.
-    name = "survey", evidence.has_quorum, evidence.controller, evidence.answering, evidence.unfenced
-    return await cluster.known(name, survey, evidence)
+    return await cluster.known(("survey", state_of(evidence)), survey, evidence)
+
+
+def state_of(evidence: Evidence) -> Hashable:
+    """Return a value that changes when a node fails or returns."""
+    return (
+        evidence.has_quorum,
+        evidence.controller,
+        evidence.answering,
+        evidence.unfenced,
+        evidence.blocked,
+        frozenset((node, evidence.exact_condition_of(node)) for node in evidence.answering),
+    )
 
 
 def diagnose(brokers: Brokers) -> Diagnosis:
@@ -158,15 +172,17 @@ def diagnose(brokers: Brokers) -> Diagnosis:
 
 
 async def attention(request: Request) -> Response:
-    """Show the findings of `raftlog doctor`."""
-    found = await cluster_of(request).current("findings", diagnose, fresh_s=FINDINGS_FRESH_S)
-    return render(
-        request,
-        "pages/attention.html",
-        findings=found.findings,
-        notes=found.notes,
-        skipped=[each.check for each in found.skipped],
-    )
+    """Show the findings of `raftlog doctor`, but none from before a change of the nodes' state."""
+    cluster = cluster_of(request)
+    evidence = await cluster.evidence()
+    figures = await survey_of(cluster)
+    state = state_of(evidence), bool(figures.under_replicated), bool(figures.leaderless)
+    has_changed = cluster.forget_if_changed("findings", state)
+    found = None
+    # The doctor may take seconds. An open page first takes the old findings away.
+    if not (has_changed and REFRESH_HEADER in request.headers):
+        found = await cluster.current("findings", diagnose, fresh_s=FINDINGS_FRESH_S)
+    return render(request, "pages/attention.html", found=found, evidence=evidence)
 
 
 async def rates(request: Request) -> Response:

@@ -78,14 +78,16 @@ async def change(request: Request) -> Response:
                 status=409,
             )
     failed: dict[str, ClientError] = {}
+    remarks: list[str] = []
     await cluster_of(request).do(
-        lambda brokers: connect(ConfigAdmin, brokers).alter_configs(
+        lambda brokers: connect(ConfigAdmin, brokers, warn=remarks.append).alter_configs(
             TOPIC, topic, configs=configs, unset=unset, on_error=failed.__setitem__
         )
     )
     if failed:
         return done(path, problem=f"{name}: {failed[topic]}")
-    return done(path, f"{name} has its default again" if value is None else f"{name} is {value}")
+    notice = f"{name} has its default again" if value is None else f"{name} is {value}"
+    return done(path, "; ".join((notice, *remarks)))
 
 
 def losses_of(brokers: Brokers, topic: str, wanted: Change) -> list[str]:

@@ -9,10 +9,17 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from raftlog.base.text.shell import shell_command, with_options
+from raftlog.clients.admin.acls import Acl
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.grants import grants_of
 from raftlog.clients.admin.quotas import Quota, QuotaAdmin
-from raftlog.clients.admin.users import MECHANISMS, User, UserAdmin
+from raftlog.clients.admin.users import (
+    MECHANISMS,
+    User,
+    UserAdmin,
+    check_offered,
+    offered_mechanisms,
+)
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
 
@@ -35,6 +42,7 @@ from ..shown import check_unchanged, fingerprint
 LIST_PATH: Final = "/access"
 TAB: Final = ("Access", LIST_PATH)
 PATH: Final = "/access/users"
+OFFERED_FRESH_S: Final = 10.0
 COLUMNS: Final = {
     "name": Column("User", lambda row: row.name),
     "mechanisms": Column("Logs in with", lambda row: mechanisms_of(row)),
@@ -49,6 +57,26 @@ def mechanisms_of(user: User) -> list[str]:
     return [credential.mechanism for credential in user.credentials]
 
 
+async def unusable_mechanisms(request: Request) -> set[str]:
+    """Return the SCRAM mechanisms that the listeners are known not to offer."""
+    offered = await if_possible(
+        cluster_of(request).known("offered", offered_mechanisms, fresh_s=OFFERED_FRESH_S)
+    )
+    return MECHANISMS.keys() - offered if offered else set()
+
+
+def replace_password(brokers: Brokers, name: str, password: str) -> None:
+    """Give a user a password with which it can log in. Raises ClientError."""
+    admin = connect(UserAdmin, brokers)
+    # Change all mechanisms, so that the old password works with none of them.
+    mechanisms = mechanisms_of(admin.describe_user(name))
+    offered = offered_mechanisms(brokers)
+    if offered.isdisjoint(mechanisms):
+        mechanisms += offered & MECHANISMS.keys()
+    for mechanism in mechanisms:
+        admin.set_password(name, password=password, mechanism=mechanism, force=True)
+
+
 def quotas_for(brokers: Brokers, name: str) -> list[Quota]:
     """Return the quotas that may apply to a user: its own, the default, and those of clients."""
     quotas = connect(QuotaAdmin, brokers).list_quotas()
@@ -58,6 +86,11 @@ def quotas_for(brokers: Brokers, name: str) -> list[Quota]:
 def state_of(brokers: Brokers, name: str) -> str:
     """Return the fingerprint of the rights that end with a user. Raises ClientError."""
     return fingerprint(sorted(map(repr, grants_of(brokers, name))))
+
+
+def rights_of(brokers: Brokers, name: str, principal: str) -> tuple[str, list[Acl]]:
+    """Return the `state_of` a user and its ACLs, which a page must show from the same time."""
+    return state_of(brokers, name), acls_for(brokers, principal)
 
 
 def own_login(accounts: Accounts, name: str) -> Hidden | None:
@@ -80,13 +113,15 @@ async def users(request: Request) -> Response:
     found = await seen(request, "users", find_users)
     reason = found if isinstance(found, Hidden) else None
     listing = listed(request, [] if isinstance(found, Hidden) else found, COLUMNS)
+    unusable = set() if reason else await unusable_mechanisms(request)
     return render(
         request,
         "pages/users.html",
         tab="Users",
         listing=listing,
         reason=reason,
-        mechanisms=[*MECHANISMS][::-1],
+        mechanisms=sorted(reversed(MECHANISMS), key=unusable.__contains__),
+        unusable=unusable,
     )
 
 
@@ -101,8 +136,9 @@ async def create(request: Request) -> Response:
     def do(brokers: Brokers) -> None:
         if any(each.name == name for each in find_users(brokers)):
             raise ClientError(f"there is already a user {name}: open it to change its password")
+        check_offered(brokers, mechanism, choice="{}")
         connect(UserAdmin, brokers).set_password(
-            name, password=fields.get("password", ""), mechanism=mechanism
+            name, password=fields.get("password", ""), mechanism=mechanism, force=True
         )
 
     notice = f"user {name} is created. Open it to see what it may do."
@@ -120,7 +156,8 @@ async def user(request: Request) -> Response:
     )
     # A name with a colon is a whole principal, unless a user with a password has that name.
     principal = f"User:{name}" if mechanisms else name
-    acls = await seen(request, ("acls", principal), acls_for, principal)
+    rights = await seen(request, ("rights", principal), rights_of, name, principal)
+    shown, acls = (None, rights) if isinstance(rights, Hidden) else rights
     quotas = await seen(request, ("quotas", name), quotas_for, name, operation="describe-configs")
     return render(
         request,
@@ -128,10 +165,12 @@ async def user(request: Request) -> Response:
         tab="Users",
         name=name,
         mechanisms=mechanisms,
+        is_hidden=isinstance(found, Hidden),
+        unusable=await unusable_mechanisms(request) if mechanisms else set(),
         acls=acls,
         quotas=quotas,
         chosen_user=name,
-        shown=await if_possible(cluster_of(request).known(("grants", name), state_of, name)),
+        shown=shown,
         policy=await policy_of(request),
         own_login=own_login(request.app.state.accounts, name),
     )
@@ -148,18 +187,15 @@ async def change(request: Request) -> Response:
         return done(path, problem=f"nothing was changed: the console logs in as {name}")
 
     def do(brokers: Brokers) -> None:
-        admin = connect(UserAdmin, brokers)
         if is_deletion:
             check_confirmed(fields, name)
             if shown := fields.get("shown"):  # A page that could not read the rights has none.
                 check_unchanged(
                     shown, state_of(brokers, name), f"the rights of {name} have changed"
                 )
-            admin.delete_user(name)
-            return
-        # Change all mechanisms, so that the old password works with none of them.
-        for mechanism in mechanisms_of(admin.describe_user(name)):
-            admin.set_password(name, password=fields.get("password", ""), mechanism=mechanism)
+            connect(UserAdmin, brokers).delete_user(name)
+        else:
+            replace_password(brokers, name, fields.get("password", ""))
 
     try:
         await cluster_of(request).do(do)

@@ -14,7 +14,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from raftlog.base.codes import Code
 from raftlog.base.errors import ConfigError
 from raftlog.base.system.files import patiently, sync_directory
 from raftlog.base.text.addresses import servers_text
@@ -36,20 +35,22 @@ from raftlog.clients.connection.files import replace_file
 from raftlog.clients.connection.login import ClientLogin
 from raftlog.clients.connection.properties import read_client_properties
 from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.unknown_outcomes import UNCERTAIN_CODES
 from raftlog.ops.local.files.node_files import AUTHORITY_FILE
 
 from .client_files import FileLogin, client_file_text, is_for_librdkafka
 from .protection import trusting
 
 OTHER_FORMATS: Final = (".json", ".yaml", ".yml", ".toml", ".xml", ".env")
-# After these errors, the cluster may have made the change.
-UNCERTAIN_CODES: Final = (Code.REQUEST_TIMED_OUT, Code.NOT_CONTROLLER, Code.UNKNOWN_SERVER_ERROR)
 
 
 def set_random_password(
     session: Session, path: Path, user: str, *, mechanism: str, iterations: int
 ) -> None:
-    """Give a user a random password, and write the caller's own client settings with it."""
+    """Give a user a random password, and write the caller's own client settings with it.
+
+    The caller has checked that the mechanism is offered.
+    """
     _check_target(path)
     _keep_own_login(session, path, user)
     login = FileLogin(user, secrets.token_urlsafe(24), mechanism)
@@ -58,7 +59,11 @@ def set_random_password(
         draft = _write_draft(path, client_file_text(path, _connection(session, path), login))
         try:
             connect(UserAdmin, brokers).set_password(
-                user, password=login.password, mechanism=mechanism, iterations=iterations
+                user,
+                password=login.password,
+                mechanism=mechanism,
+                iterations=iterations,
+                force=True,
             )
         except (ClientError, KeyboardInterrupt) as error:
             is_refused = isinstance(error, Refused) and error.code not in UNCERTAIN_CODES

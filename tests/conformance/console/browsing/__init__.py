@@ -5,5 +5,5 @@ test_console_browser.py runs them all, so that they share one browser and one cl
 
 import pytest
 
-KINDS = ("buttons", "complete", "inputs", "old_state", "sessions", "unchanged")
+KINDS = ("buttons", "complete", "inputs", "old_state", "rights", "sessions", "unchanged")
 pytest.register_assert_rewrite(*(f"{__name__}.{kind}" for kind in KINDS))
