@@ -474,7 +474,7 @@ def test_jobs_check_finds_missing_rights_beside_the_topics(
         pipeline.capture("orders", "--format", "avro")
         pipeline.command("jobs", "check", str(file))
         for topic in (f"{name}-truncation", f"{name}._definitions"):
-            admin.create_acls("*", operations="all", topics=topic, permission="deny")
+            admin.create_acls("*", operations="all", topics=topic, permission="deny", force=True)
             catch_up(cluster)
             lines = pipeline.command("jobs", "check", str(file), status=1).splitlines()
             assert {line.partition(":")[0] for line in lines if topic in line} == {name, "lake"}
