@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import os
+import shlex
 import sys
 from dataclasses import asdict
 from pathlib import Path
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from raftlog.base.extras import needed_for
+from raftlog.base.text.display import printable
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ..common_options import CLUSTER_OPTIONS, given_to, ignores
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
     from raftlog.ops.chaos.checking.histories import Anomaly, Verdict
     from raftlog.ops.chaos.options import Options
     from raftlog.ops.chaos.outcome import Outcome
+    from raftlog.ops.chaos.program.verdict import ProgramVerdict
 
 ANOMALIES_PRINTED_MAX: Final = 20
 SECONDS_PER_MINUTE: Final = 60.0
@@ -46,7 +49,7 @@ def list_scenarios(context: typer.Context) -> int:
 
     found = load_all()
     if given_to(context).as_json:
-        fields = ("name", "title", "about", "needs_namespaces")
+        fields = ("name", "title", "about", "needs_namespaces", "needs_program")
         print_json(
             [
                 {
@@ -99,17 +102,42 @@ def describe_format() -> int:
     return EXIT_OK
 
 
+def _of_program(name: str, metavar: str | None, text: str) -> Any:
+    return typer.Option(name, metavar=metavar, help=text, rich_help_panel="Your own program")
+
+
+def _words_of(command: str | None) -> list[str]:
+    try:
+        return shlex.split(command or "")
+    except ValueError as error:
+        raise InvalidArgument(f"--arrived is no command: {error}") from None
+
+
 @app.command()
 @ignores(*CLUSTER_OPTIONS)
 def run(
     context: typer.Context,
+    command: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[-- COMMAND…]",
+            help=(
+                "Your own program. It gets the cluster's addresses in KAFKA_BOOTSTRAP_SERVERS, "
+                "and in place of {bootstrap}."
+            ),
+            show_default=False,
+        ),
+    ] = None,
     scenario: Annotated[
         str | None,
         typer.Option(
             "--scenario",
             "-s",
             metavar="NAME",
-            help="The name of a scenario in `raftlog chaos list`, or a .toml file.",
+            help=(
+                "The name of a scenario in `raftlog chaos list`, or a .toml file. "
+                "Default with your own program: program."
+            ),
         ),
     ] = None,
     at_random: Annotated[
@@ -138,15 +166,18 @@ def run(
         int, typer.Option("--nodes", "-n", metavar="N", help="Number of nodes: 3 or 5.")
     ] = 3,
     rate: Annotated[
-        float,
+        float | None,
         typer.Option(
             "--rate",
             metavar="NUMBER",
             min=1,
             max=5000,
-            help="Writes per second, by all producers together.",
+            help=(
+                "Writes per second, by all producers together. "
+                "Default: 200, or 30 to your program's input."
+            ),
         ),
-    ] = 200.0,
+    ] = None,
     report: Annotated[
         Path | None,
         typer.Option(
@@ -205,12 +236,58 @@ def run(
             ),
         ),
     ] = None,
+    input_topic: Annotated[
+        str | None, _of_program("--input", "TOPIC", "Write numbered records to this topic.")
+    ] = None,
+    output_topic: Annotated[
+        str | None, _of_program("--output", "TOPIC", "Look for their ids in this topic.")
+    ] = None,
+    arrived: Annotated[
+        str | None,
+        _of_program(
+            "--arrived", "'COMMAND'", "Instead of --output: it prints the ids that have arrived."
+        ),
+    ] = None,
+    examples: Annotated[
+        Path | None,
+        _of_program("--examples", "FILE", "Values for the input, as JSON lines or CSV."),
+    ] = None,
+    id_field: Annotated[
+        str | None, _of_program("--id", "FIELD", "The field that has the id. Default: the key.")
+    ] = None,
+    output_id: Annotated[
+        str | None, _of_program("--output-id", "FIELD", "The field that has it in the output.")
+    ] = None,
+    printed: Annotated[
+        Path | None,
+        _of_program("--printed", "FILE", "A producer appends its ids here. Default: its output."),
+    ] = None,
+    pattern: Annotated[
+        str | None,
+        _of_program("--pattern", "REGEX", "Its first group finds the id in a producer's line."),
+    ] = None,
+    exactly_once: Annotated[
+        bool, _of_program("--exactly-once", None, "A repeated record fails the run.")
+    ] = False,
+    in_order: Annotated[
+        bool, _of_program("--in-order", None, "A reordered record fails the run.")
+    ] = False,
+    restarts: Annotated[
+        bool, _of_program("--restarts", None, "The program may end, and is started again.")
+    ] = False,
+    base_port: Annotated[
+        int | None,
+        _of_program("--base-port", "PORT", "The program's port of node 1. Default: a free one."),
+    ] = None,
 ) -> int:
     """Start a cluster and clients, inject faults, and check the results.
 
     It checks that each fault happened, that the cluster did what the scenario expects, that no
     record with acks=all is lost, and that writes resume in time. The exit status is 0 only if all
     checks pass. `raftlog docs chaos-scenarios` describes scenario files.
+
+    With --input or --output, it also checks whether your own program loses, repeats or reorders
+    records. See `raftlog docs own-service`.
     """
     with needed_for("this command"):
         import confluent_kafka  # noqa: F401
@@ -224,6 +301,21 @@ def run(
     if network not in NETWORKS:
         raise InvalidArgument(f"--network is {' or '.join(NETWORKS)}, not {network}")
     as_json = given_to(context).as_json
+    program = {
+        "command": command,
+        "input": input_topic,
+        "output": output_topic,
+        "arrived": _words_of(arrived),
+        "examples": examples,
+        "id": id_field,
+        "output_id": output_id,
+        "printed": printed,
+        "pattern": pattern,
+        "exactly_once": exactly_once,
+        "in_order": in_order,
+        "restarts": restarts,
+        "base_port": base_port,
+    }
     options = make_options(
         scenario,
         at_random=at_random,
@@ -237,6 +329,7 @@ def run(
         keep=directory,
         copies=copies,
         upgrade_from=upgrade_from,
+        program={name: value for name, value in program.items() if value},
     )
     if options.in_namespaces and (missing := what_is_missing()) is not None:
         raise ClientError(missing)
@@ -316,17 +409,51 @@ def client(spec: Annotated[str, typer.Argument()]) -> int:
 
 def show(outcome: Outcome, options: Options, *, report: Path | None, as_json: bool) -> None:
     """Print the result of a run. The verdict is the last line."""
-    from raftlog.ops.chaos.summary import LOSS_IS_EXPECTED, describe_failure, describe_round
+    from raftlog.ops.chaos.summary import ONLY_THE_CLUSTER, describe_failure
 
     if as_json:
         print_json(outcome_fields(outcome, options))
         return
+    if outcome.program is None:
+        _show_cluster(outcome)
+    else:
+        _show_program(outcome.program, outcome.verdict)
+    for problem in outcome.problems:
+        print_text(f"problem: {problem}")
+    if report is not None:
+        print_text(f"the report is in {report.absolute()}")
+    run = f"{options.title}, seed {options.seed}"
+    if not outcome.passed:
+        print_text(f"FAILED: {run}: {describe_failure(outcome)}")
+    elif outcome.program is not None:
+        print_text(f"passed: {run}: {outcome.program.promise}")
+    else:  # The title of a user's file may ask about more than the cluster.
+        print_text(
+            f"passed: {run}: {ONLY_THE_CLUSTER}" if options.is_own_scenario else f"passed: {run}"
+        )
+
+
+def _show_program(program: ProgramVerdict, of_cluster: Verdict) -> None:
+    from raftlog.ops.chaos.program.verdict import describe_record
+
+    if not of_cluster.is_clean:
+        print_verdict(of_cluster)
+    for bad in program.examples:
+        for line in describe_record(bad) if bad.kind in program.failing_kinds else ():
+            print_text(printable(line))
+    for subject, text in program.summary():
+        print_text(printable(f"{subject}: {text}"))
+
+
+def _show_cluster(outcome: Outcome) -> None:
+    from raftlog.ops.chaos.summary import LOSS_IS_EXPECTED, describe_round
+
     print_verdict(outcome.verdict, unsure=outcome.unsure)
     if outcome.expects_loss and outcome.verdict.acks_all.lost:
         print_text(LOSS_IS_EXPECTED)
-    for line in outcome.tuned:
-        print_text(f"tuned {line}")
-    if not outcome.tuned:
+    if outcome.tuned:
+        print_text("tuned: some settings were not the defaults; --report and --json list them")
+    else:
         print_text("nodes and clients ran with their default settings")
     if outcome.from_followers is not None:
         print_text(f"{outcome.from_followers:,} records were read from followers")
@@ -348,14 +475,6 @@ def show(outcome: Outcome, options: Options, *, report: Path | None, as_json: bo
                 for one in outcome.timeline.resumptions
             ],
         )
-    for problem in outcome.problems:
-        print_text(f"problem: {problem}")
-    if report is not None:
-        print_text(f"the report is in {report.absolute()}")
-    if outcome.passed:
-        print_text(f"passed: {options.title}, seed {options.seed}")
-    else:
-        print_text(f"FAILED: {options.title}, seed {options.seed}: {describe_failure(outcome)}")
 
 
 def outcome_fields(outcome: Outcome, options: Options) -> dict[str, Any]:
@@ -381,6 +500,9 @@ def outcome_fields(outcome: Outcome, options: Options) -> dict[str, Any]:
     }
     if outcome.from_followers is not None:
         fields["records_from_followers"] = outcome.from_followers
+    if (program := outcome.program) is not None:
+        examples = [each._asdict() for each in program.examples]
+        fields["program"] = asdict(program) | {"examples": examples}
     return {**fields, **verdict_fields(outcome.verdict)}
 
 

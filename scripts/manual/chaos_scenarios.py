@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from manual.markdown import table
 from raftlog.ops.chaos.cluster import OWN_SETTINGS
 from raftlog.ops.chaos.expectations import EXPECTATIONS
-from raftlog.ops.chaos.roles import LEADER_OF, PARTITIONS, ROLES
+from raftlog.ops.chaos.roles import LEADER_OF, LEADER_OF_TOPIC, PARTITIONS, ROLES
 from raftlog.ops.chaos.scenario import ACTIONS, REPAIRS
 from raftlog.ops.chaos.scenario_files import keys_of, load_all
 from raftlog.ops.chaos.scenario_keys import Key
@@ -42,6 +42,9 @@ def _parameter(parameter: inspect.Parameter) -> str:
 def roles() -> str:
     rows = [(f"`{name}`", role.meaning) for name, role in ROLES.items()]
     rows.insert(1, (f"`{LEADER_OF}N`", f"The leader of partition N, from 0 to {PARTITIONS - 1}."))
+    rows.insert(
+        2, (f"`{LEADER_OF_TOPIC}TOPIC`", "The node that leads most partitions of this topic.")
+    )
     return table(("role", "nodes"), rows)
 
 

@@ -138,6 +138,7 @@ GENERATED: Final = {
             {**scenario_keys.FILE_KEYS, **scenario_keys.ROUND_KEYS}
         ),
         "part": lambda: chaos_scenarios.keys(scenario_keys.PART_KEYS),
+        "program": lambda: chaos_scenarios.keys(scenario_keys.PROGRAM_KEYS),
         "step": lambda: chaos_scenarios.keys(scenario_keys.STEP_KEYS),
         "actions": chaos_scenarios.actions,
         "action-keys": lambda: chaos_scenarios.keys(scenario_keys.ACTION_KEYS),

@@ -151,6 +151,33 @@ def set_paused(process: Process, is_paused: bool) -> None:
         process.send_signal(signal.SIGSTOP if is_paused else signal.SIGCONT)
 
 
+def set_group_paused(process: Process, is_paused: bool) -> None:
+    """Like `set_paused`, for a child of `start_apart` and all processes of its group."""
+    assert CAN_PAUSE
+    if sys.platform != "win32":
+        _signal_group(process, signal.SIGSTOP if is_paused else signal.SIGCONT)
+
+
+def end_group(process: Process, *, is_forced: bool) -> None:
+    """Send SIGKILL or SIGTERM to a child of `start_apart`, and to all processes of its group.
+
+    Those may have outlived the child. On Windows, this kills the child and its descendants.
+    """
+    if sys.platform == "win32":
+        if process.poll() is None:
+            command = ["taskkill", "/f", "/t", "/pid", str(process.pid)]
+            subprocess.run(command, capture_output=True, check=False)
+    else:
+        _signal_group(process, signal.SIGKILL if is_forced else signal.SIGTERM)
+
+
+def _signal_group(process: Process, number: int) -> None:
+    if sys.platform != "win32":
+        # macOS refuses a signal to a group that has only zombies.
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(process.pid, number)
+
+
 def has_been_paused(process: Process) -> bool:
     """True if a running child has been suspended since the last call. This needs CAN_PAUSE."""
     assert CAN_PAUSE

@@ -30,6 +30,8 @@ The clients:
     client_base.py      what all clients share
     *_clients.py        the producers and consumers of librdkafka and aiokafka
     *_copier.py         the clients that mirror the topic in transactions
+The user's own program:
+    program/            starts it, injects its faults, and looks for its records
 The results:
     outcome.py          the result of a run, and whether it has passed
     history.py          records the operations of the clients

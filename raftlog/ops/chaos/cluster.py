@@ -8,11 +8,13 @@ network namespaces (namespaces.py).
 from __future__ import annotations
 
 import contextlib
+import os
 import random
 import shutil
 import sys
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -48,6 +50,7 @@ from raftlog.ops.local.up.supervisor import NodeProcess
 from . import launcher
 from .links import CLIENTS, CONTROLLER, HOST, REPLICATION, Links
 from .namespaces import Namespaces, address_of
+from .program.tap import Tap
 from .starvation import Starvation
 
 STOP_TIMEOUT_S: Final = 40.0
@@ -75,12 +78,15 @@ class Listeners(NamedTuple):
     client: int
     internal: int
     controller: int
+    program: int | None = None  # For the user's own program.
 
     def setting(self, *, is_controller: bool) -> str:
         """Return the value of `listeners` or `advertised.listeners`."""
         ports = {"PLAINTEXT": self.client, "INTERNAL": self.internal}
         if is_controller:
             ports["CONTROLLER"] = self.controller
+        if self.program is not None:
+            ports["PROGRAM"] = self.program
         return ",".join(f"{name}://{self.host}:{port}" for name, port in ports.items())
 
 
@@ -111,6 +117,8 @@ class ChaosCluster:
         spare: int = 0,
         wraps_disks: bool = False,
         has_client_proxies: bool = False,
+        tap: Tap | None = None,
+        tap_port: int | None = None,
     ) -> None:
         """Create the network and the files of the nodes, without starting them.
 
@@ -120,7 +128,10 @@ class ChaosCluster:
 
         With `wraps_disks`, launcher.py starts the nodes, and `disks` controls their faults. With
         `has_client_proxies`, the links of clients can be cut without namespaces. Both cost time, so
-        only the runs that need them have them. Raises ClientError.
+        only the runs that need them have them.
+
+        With a `tap`, each node gets a listener behind it, whose public ports begin at `tap_port`.
+        Raises ClientError.
         """
         self.directory = directory
         self.rng = random.Random(seed)
@@ -141,6 +152,8 @@ class ChaosCluster:
             self.links = self._make_namespaces(numbers, seed)
         else:
             self.links = self._make_proxies(numbers, seed)
+            if tap is not None:
+                self._add_tap(self.links, tap, tap_port)
         self._cluster_id = new_kafka_id()
         self.nodes = {i: self._prepare(i) for i in self._controllers}
         if former_python is not None:
@@ -212,6 +225,25 @@ class ChaosCluster:
                 links.listen(port=port, target_port=real.client, target=i, kind=CLIENTS)
         return links
 
+    def _add_tap(self, links: Links, tap: Tap, first_port: int | None) -> None:
+        for i, listeners in self._listeners.items():
+            public, proxied, real = free_ports(3)
+            public = public if first_port is None else first_port + i - 1
+            self._listeners[i] = listeners._replace(program=real)
+            self._advertised[i] = self._advertised[i]._replace(program=public)
+            if self._has_client_proxies:  # A machine also vanishes for the program.
+                links.listen(port=proxied, target_port=real, target=i, kind=CLIENTS)
+            try:
+                links.accept(
+                    public, partial(tap.serve, port=proxied if self._has_client_proxies else real)
+                )
+            except OSError as error:
+                links.close()
+                raise ClientError(
+                    f"can't listen on port {public}: {os.strerror(error.errno or 0)}; "
+                    "stop the program that has it, or choose another --base-port"
+                ) from None
+
     def _make_namespaces(self, numbers: Sequence[int], seed: int) -> Namespaces:
         """Give each node its own address."""
         self._listeners = {i: Listeners(address_of(i), *NAMESPACE_PORTS) for i in numbers}
@@ -237,7 +269,7 @@ class ChaosCluster:
             "listeners": listeners.setting(is_controller=is_controller),
             "advertised.listeners": self._advertised[node_id].setting(is_controller=is_controller),
             "listener.security.protocol.map": (
-                "PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT"
+                "PLAINTEXT:PLAINTEXT,INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT,PROGRAM:PLAINTEXT"
             ),
             "inter.broker.listener.name": "INTERNAL",
             "allow.insecure.listeners": "true",  # Network namespaces have addresses of their own.
@@ -320,6 +352,10 @@ class ChaosCluster:
             for node_id, listeners in self._advertised.items()
             if node_id in self._controllers
         )
+
+    @property
+    def program_servers(self) -> str:
+        return ",".join(f"{HOST}:{self._advertised[i].program}" for i in self._controllers)
 
     def is_running(self, node_id: int) -> bool:
         return is_running(self.nodes[node_id].process)

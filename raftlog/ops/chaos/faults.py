@@ -72,7 +72,9 @@ class Faults:
         read_followers: Callable[[], Mapping[int, int]],
         moves: Moves,
         work: FullDiskWork,
+        coordinator_of_program: Callable[[str], int] = lambda _: -1,
     ) -> None:
+        self._coordinator_of_program = coordinator_of_program
         self.cluster = cluster
         self.watch = watch
         self.timeline = timeline
@@ -170,6 +172,7 @@ class Faults:
             view=self.watch.newest(),
             read_followers=self._read_followers(),
             rng=self._rng,
+            coordinator_of_program=self._coordinator_of_program,
         )
 
     def _running(self) -> list[int]:

@@ -63,7 +63,8 @@ class Fleet:
     """All clients of a run.
 
     With `observes`, committed offsets are also read during the faults. Each of the `racks` gets a
-    consumer. With `copies`, some clients mirror the topic in transactions.
+    consumer. With `copies`, some clients mirror the topic in transactions. With `is_probe`, there
+    is only one producer, which measures how long the cluster pauses.
     """
 
     def __init__(
@@ -80,8 +81,11 @@ class Fleet:
         copies: bool = False,
         is_tuned: bool = True,
         expects_loss: bool = False,
+        is_probe: bool = False,
     ) -> None:
-        self.libraries = (LIBRDKAFKA, AIOKAFKA) if has_aiokafka() else (LIBRDKAFKA,)
+        has_both = has_aiokafka() and not is_probe
+        self.libraries = (LIBRDKAFKA, AIOKAFKA) if has_both else (LIBRDKAFKA,)
+        self._is_probe = is_probe
         self._common: dict[str, Any] = {
             "bootstrap_servers": bootstrap_servers,
             "topic": topic,
@@ -94,7 +98,7 @@ class Fleet:
         self._copies = copies
         kinds = [
             kind
-            for kind in (*KINDS, *(COPIERS if copies else ()))
+            for kind in (*(KINDS[:1] if is_probe else KINDS), *(COPIERS if copies else ()))
             if kind.library in self.libraries and (observes or kind.role != "observer")
         ]
         kinds += (Spec("follower-reader", LIBRDKAFKA, f"rd-{rack}", rack=rack) for rack in racks)
@@ -164,6 +168,7 @@ class Fleet:
         """
         problems: list[str] = []
         finals = [kind for kind in FINAL_KINDS if kind.library in self.libraries]
+        finals = finals[:1] if self._is_probe else finals
         if self._copies:
             copiers = [kind for kind in LAST_COPIERS if kind.library in self.libraries]
             problems = self._run(copiers, sleep)

@@ -58,6 +58,13 @@ def client_settings(spec: Spec, **more: Any) -> dict[str, Any]:
     }
 
 
+def quiet_settings(servers: str) -> dict[str, Any]:
+    """Return the settings for a client within the run's own process. It prints nothing."""
+    settings = client_settings(Spec("", "", "chaos-run", bootstrap_servers=servers))
+    del settings["logger"]
+    return settings | {"error_cb": lambda _: None, "log_level": 0}
+
+
 def produce(spec: Spec, stop: Stop) -> int:
     """Send unique values to all partitions in turn. A producer with a fatal error is replaced."""
     from confluent_kafka import KafkaException

@@ -23,6 +23,7 @@ import struct
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 from raftlog.base.background import cancel_and_wait
@@ -50,6 +51,8 @@ UNKNOWN: Final = 0  # The node of a connection without a node's client id. It ha
 # Length, API key, version, correlation id, length of the client id.
 _REQUEST_HEADER: Final = struct.Struct(">ihhih")
 _NODE_ID: Final = re.compile(r"\d+")
+
+type Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Coroutine[Any, Any, None]]
 
 
 @dataclass(slots=True)
@@ -169,11 +172,15 @@ class Links(Network):
 
     def listen(self, *, port: int, target_port: int, target: int, kind: str) -> None:
         """Forward connections at `port` to `target_port` of node `target`."""
+        self.accept(port, partial(self._serve, target_port=target_port, target=target, kind=kind))
+
+    def accept(self, port: int, serve: Serve) -> None:
+        """Call `serve` for each connection at a port, and close it afterwards. Raises OSError."""
 
         async def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             # Some versions of asyncio print a traceback if this task ends as cancelled.
             with contextlib.suppress(OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
-                await self._serve(reader, writer, target_port=target_port, target=target, kind=kind)
+                await serve(reader, writer)
             writer.transport.abort()
 
         async def start() -> None:

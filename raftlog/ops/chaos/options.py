@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import repeat
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from raftlog.base.text.addresses import servers_text
 from raftlog.clients.connection.errors import InvalidArgument
@@ -18,12 +18,16 @@ from raftlog.clients.connection.session import parse_servers
 from . import tuning
 from .expectations import LOSS
 from .fleet import has_aiokafka
+from .program.feed import Examples
+from .program.plan import Program
 from .scenario import MINUTES, Scenario, random_rounds
 from .scenario_checks import check_fit
 from .scenario_files import load, load_all
 
 NODE_COUNTS: Final = (3, 5)
 RATE_PER_S: Final = 200.0
+PROGRAM_RATE_PER_S: Final = 30.0  # A program that commits each record can keep up with this.
+PROGRAM_SCENARIO: Final = "program"
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +57,8 @@ class Options:
     expects_loss: bool = False
     wraps_disks: bool = False
     has_client_proxies: bool = False
+    program: Program | None = None
+    is_own_scenario: bool = False  # The user has written it, and its title.
 
     @property
     def node_settings(self) -> dict[str, str]:
@@ -78,18 +84,30 @@ def make_options(
     seconds: float | None = None,
     seed: int | None = None,
     nodes: int = 3,
-    rate_per_s: float = RATE_PER_S,
+    rate_per_s: float | None = None,
     in_namespaces: bool = False,
     copies: bool = False,
     upgrade_from: Path | None = None,
     history: Path | None = None,
     keep: Path | None = None,
+    program: Mapping[str, Any] = {},
 ) -> Options:
     """Return the options for one scenario, for random scenarios, or for an existing cluster.
 
     `name` is the name or the path of a scenario. Without `seconds`, the run lasts as long as its
-    scenario says. Raises InvalidArgument.
+    scenario says. `program` has fields of a `Program`, which override those of the scenario.
+    Raises InvalidArgument.
     """
+    if program and name is None and not at_random:
+        name = PROGRAM_SCENARIO
+    scenario = None if name is None or bootstrap is not None else load(name)
+    own = _program_of({**(scenario.program if scenario else {}), **program}, nodes=nodes)
+    has_full_clients = copies or (scenario is not None and (scenario.copies or scenario.in_racks))
+    if own is not None and (bootstrap is not None or in_namespaces or has_full_clients):
+        raise InvalidArgument(
+            "a run with your program excludes --bootstrap-server, --network namespaces, "
+            "copies and racks"
+        )
     if nodes not in NODE_COUNTS:
         raise InvalidArgument(f"--nodes is 3 or 5, not {nodes}")
     seed = secrets.randbelow(10**6) if seed is None else seed
@@ -99,7 +117,8 @@ def make_options(
         seconds=MINUTES * 60 if seconds is None else seconds,
         seed=seed,
         nodes=nodes,
-        rate_per_s=rate_per_s,
+        rate_per_s=rate_per_s or (RATE_PER_S if own is None else PROGRAM_RATE_PER_S),
+        program=own,
         in_namespaces=in_namespaces,
         history=history,
         keep=keep,
@@ -121,7 +140,7 @@ def make_options(
         raise InvalidArgument(
             "give either --scenario or --random; `raftlog chaos list` lists the scenarios"
         )
-    if name is None:
+    if scenario is None:
         rounds = random_rounds(
             list(load_all().values()),
             random.Random(seed),
@@ -131,7 +150,10 @@ def make_options(
         )
         return replace(common, title=f"Random faults, {nodes} nodes", rounds=rounds)
 
-    scenario = load(name)
+    if scenario.needs_program and own is None:
+        raise InvalidArgument(
+            f"scenario {scenario.name} needs your program; see `raftlog docs own-service`"
+        )
     _check_scenario(scenario, nodes=nodes, in_namespaces=in_namespaces, upgrade_from=upgrade_from)
     check_fit(scenario, nodes=nodes, copies=copies or scenario.copies)
     return replace(
@@ -139,6 +161,7 @@ def make_options(
         title=f"{scenario.title}, {nodes} nodes",
         rounds=repeat(scenario),
         seconds=scenario.minutes * 60 if seconds is None else seconds,
+        is_own_scenario=scenario.name != name,
         expects_loss=LOSS in scenario.expect,
         settings=scenario.settings,
         isolates=scenario.isolates,
@@ -150,6 +173,17 @@ def make_options(
         has_client_proxies=scenario.vanishes,
         former_python=None if upgrade_from is None else str(upgrade_from.absolute()),
     )
+
+
+def _program_of(fields: dict[str, Any], *, nodes: int) -> Program | None:
+    if not fields:
+        return None
+    fields |= {name: Path(fields[name]) for name in ("examples", "printed") if name in fields}
+    fields |= {name: tuple(fields.get(name, ())) for name in ("command", "arrived")}
+    program = Program(**fields)
+    program.check(nodes=nodes)
+    Examples(program.examples, program.id)  # A mistake in this file should not wait for the nodes.
+    return program
 
 
 def _check_scenario(

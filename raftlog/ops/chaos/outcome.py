@@ -11,6 +11,7 @@ from raftlog.base.system.processes import load_average
 
 from .checking.histories import Anomaly, Verdict
 from .expectations import ANOMALIES_OF_A_LOSS
+from .program.verdict import ProgramVerdict
 from .timeline import Timeline
 
 OVERLOAD_PER_CORE: Final = 2.0  # Then each process waits for a core as long as it runs.
@@ -46,6 +47,7 @@ class Outcome:
     expects_loss: bool = False
     missed_limits: tuple[str, ...] = ()  # Those of the problems that are only about time.
     load: Load | None = None  # The highest at which a limit was missed.
+    program: ProgramVerdict | None = None
 
     @property
     def unexpected_anomalies(self) -> list[Anomaly]:
@@ -55,4 +57,5 @@ class Outcome:
 
     @property
     def passed(self) -> bool:
-        return not self.unexpected_anomalies and not self.problems
+        has_bad_records = self.program is not None and self.program.failure is not None
+        return not self.unexpected_anomalies and not self.problems and not has_bad_records

@@ -14,8 +14,10 @@ from raftlog.base.text.display import counted
 from .fleet import AIOKAFKA
 from .outcome import Outcome
 from .picture import picture
+from .program.verdict import ProgramVerdict
 from .summary import (
     LOSS_IS_EXPECTED,
+    ONLY_THE_CLUSTER,
     WHY_ACKS_1_LOSES,
     describe_expected,
     describe_failure,
@@ -41,7 +43,7 @@ color:#222;background:#fff}
 h1{font-size:1.5em;margin:0 0 .4em}h2{font-size:1.1em;margin:1.2em 0 .3em}
 .verdict{display:inline-block;padding:.1em .6em;border-radius:4px;color:#fff;font-weight:600}
 .passed{background:#2e7d32}.failed{background:#b71c1c}
-table{border-collapse:collapse}\
+li{white-space:pre-wrap}table{border-collapse:collapse}\
 td,th{padding:.2em .9em .2em 0;text-align:left;vertical-align:top;border-bottom:1px solid #ddd}
 th,td.n,td.source{white-space:nowrap}td.n,th.n{text-align:right}code{font-size:.85em}
 .summary{width:100%;margin-bottom:.4em}.summary th{width:8em}
@@ -81,6 +83,7 @@ def page(outcome: Outcome, *, title: str, seed: int) -> str:
         ),
         "</table>",
         *_problems(outcome),
+        *(_bad_records(outcome.program) if outcome.program else ()),
         picture(outcome.timeline),
         *(_anomalies(outcome) if counts.anomalies else ()),
         *_resumptions(outcome.timeline),
@@ -98,6 +101,13 @@ def _summary(outcome: Outcome) -> Iterator[tuple[str, str]]:
     rounds = timeline.resumptions
     if not outcome.passed:
         yield "Why it failed", _sentence(describe_failure(outcome))
+    if outcome.program is not None:
+        yield from (
+            (name.capitalize(), _sentence(text)) for name, text in outcome.program.summary()
+        )
+        yield "The cluster", _sentence(describe_losses(outcome.verdict))
+        return
+    yield "Checked", _sentence(ONLY_THE_CLUSTER)
     if rounds:
         worst = max(rounds, key=_badness)
         if len(rounds) > 1:
@@ -196,6 +206,20 @@ def _problems(outcome: Outcome) -> Iterator[str]:
         yield "<h2>Problems</h2><ul>"
         yield from (f"<li>{html.escape(problem)}</li>" for problem in outcome.problems)
         yield "</ul>"
+
+
+def _bad_records(program: ProgramVerdict) -> Iterator[str]:
+    if program.examples:
+        yield "<h2>The first bad records of each fault</h2><table>"
+        headings = ("kind", "id", "input", "at s", "fault", "evidence", "cause")
+        yield f"<tr>{''.join(f'<th>{each}</th>' for each in headings)}</tr>"
+        for bad in program.examples:
+            cells = (str(each or "") for each in bad._replace(at_s=round(bad.at_s, 1)))
+            yield f"<tr>{''.join(f'<td>{html.escape(each)}</td>' for each in cells)}</tr>"
+        yield "</table>"
+    if program.last_lines:
+        yield "<details><summary>The last lines of the program</summary>"
+        yield f"<pre>{html.escape('\n'.join(program.last_lines))}</pre></details>"
 
 
 def _settings(outcome: Outcome) -> Iterator[str]:

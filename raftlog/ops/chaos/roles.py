@@ -5,12 +5,17 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
-from .watch import TopicView
+from .watch import TRANSACTION_TOPIC, TopicView
 
 PARTITIONS: Final = 6  # Of the topic that the clients write to.
 LEADER_OF: Final = "leader:"  # The number of a partition follows.
+LEADER_OF_TOPIC: Final = "leader-of:"  # The name of a topic follows.
+GROUP_COORDINATOR: Final = "group-coordinator"
+TRANSACTION_COORDINATOR: Final = "transaction-coordinator"
+OF_PROGRAMS: Final = (GROUP_COORDINATOR, TRANSACTION_COORDINATOR)
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +29,7 @@ class Scene:
     # The followers from which consumers read, with the number of partitions of each.
     read_followers: Mapping[int, int]
     rng: random.Random
+    coordinator_of_program: Callable[[str], int]  # It takes a role, and raises ClientError.
 
     @property
     def majority(self) -> int:
@@ -59,9 +65,13 @@ def _read_follower(scene: Scene) -> list[int]:
     return [max(read, key=lambda node_id: scene.read_followers[node_id])] if read else []
 
 
-def _coordinator(scene: Scene) -> list[int]:
-    known = [node_id for node_id in scene.view.coordinators if node_id in scene.running]
+def _leader_of(topic: str, scene: Scene) -> list[int]:
+    known = [node_id for node_id in scene.view.leaders.get(topic, ()) if node_id in scene.running]
     return [max(sorted(known), key=known.count)] if known else []
+
+
+def _of_program(role: str, scene: Scene) -> list[int]:
+    return scene.among_running(scene.coordinator_of_program(role))
 
 
 def _random(scene: Scene) -> list[int]:
@@ -102,7 +112,15 @@ ROLES: Final[Mapping[str, Role]] = {
         _read_follower,
     ),
     "coordinator": Role(
-        "The node that coordinates most transactions. It needs `copies`.", _coordinator
+        "The node that coordinates most transactions. It needs `copies`.",
+        partial(_leader_of, TRANSACTION_TOPIC),
+    ),
+    GROUP_COORDINATOR: Role(
+        "The coordinator of your program's group.", partial(_of_program, GROUP_COORDINATOR)
+    ),
+    TRANSACTION_COORDINATOR: Role(
+        "The coordinator of your program's transactions.",
+        partial(_of_program, TRANSACTION_COORDINATOR),
     ),
     "random": Role("Any node.", _random),
     "all": Role(
@@ -130,6 +148,8 @@ def find_nodes(wanted: str | int, scene: Scene) -> list[int]:
         return [wanted] if wanted in scene.nodes else []
     if wanted in ROLES:
         return ROLES[wanted].find(scene)
+    if wanted.startswith(LEADER_OF_TOPIC):
+        return _leader_of(wanted.removeprefix(LEADER_OF_TOPIC), scene)
     number = LEADERS_OF_PARTITIONS[wanted]
     partitions = scene.view.partitions
     return scene.among_running(partitions[number].leader) if number < len(partitions) else []

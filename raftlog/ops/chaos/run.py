@@ -44,15 +44,20 @@ from .history_file import check_history
 from .moves import Moves
 from .options import Options
 from .outcome import Load, Outcome
+from .program.actions import Inapplicable, ProgramFaults
+from .program.tap import Tap
+from .program.traffic import Traffic
+from .program.trial import Trial
 from .replay import Replay
 from .roles import PARTITIONS
-from .scenario import Scenario
+from .scenario import PROGRAM_ACTIONS, Scenario
 from .scenario_keys import MEASURES
 from .timeline import NS_PER_S, Event, Resumption, Timeline
 from .watch import TopicWatch
 
 TOPIC: Final = "chaos"
 TICK_S: Final = 0.05
+PROBE_RATE_PER_S: Final = 30.0  # The run's own writes beside a program.
 READY_TIMEOUT_S: Final = 90.0
 WARM_UP_TIMEOUT_S: Final = 60.0
 # Wait this long beyond the limit of a scenario, to report how long it really took.
@@ -119,9 +124,10 @@ class ChaosRun:
         self._may_lose_acks_1 = True
         self._load: Load | None = None  # The highest at which a limit was missed.
         self._judged: list[tuple[str, bool]] = []  # The expectations of the present round.
-        self.topic = (
-            TOPIC if options.bootstrap_servers is None else f"{TOPIC}-{time.time_ns() // 10**6}"
+        may_exist = options.bootstrap_servers or (
+            options.program and TOPIC in options.program.topics
         )
+        self.topic = f"{TOPIC}-{time.time_ns() // 10**6}" if may_exist else TOPIC
         self.partitions = [f"{self.topic}-{number}" for number in range(PARTITIONS)]
         self.directory = options.keep or Path(tempfile.mkdtemp(prefix="raftlog-chaos-"))
         self.directory.mkdir(parents=True, exist_ok=True)
@@ -135,7 +141,15 @@ class ChaosRun:
         self.watch: TopicWatch | None = None
         self.faults: Faults | None = None
         self._event_watch: EventWatch | None = None
-        self._replay = Replay(self.topic)
+        program = options.program
+        # Faults aim at this topic, and the timeline shows its leaders.
+        self._target_topic = self.topic if program is None else program.topics[-1]
+        self._replay = Replay(self._target_topic)
+        self._trial: Trial | None = None
+        self._program_faults: ProgramFaults | None = None
+        self._tap = None
+        if program is not None:
+            self._tap = Tap(Traffic(program.input, self.timeline.now_s), self.timeline.now_s)
 
     def run(self) -> Outcome:
         """Carry out the run, and stop all of its processes.
@@ -148,6 +162,8 @@ class ChaosRun:
             self._rounds()
             return self._conclude()
         finally:
+            if self._trial is not None:
+                self._trial.close()
             if self.watch is not None:
                 self.watch.close()
             if self._event_watch is not None:
@@ -172,7 +188,28 @@ class ChaosRun:
         self._create_topics(servers)
         self._start_clients(servers)
         if self.cluster is not None:
+            self._start_program(self.cluster, servers)
             self.faults = self._make_faults(self.cluster, servers)
+
+    def _start_program(self, cluster: ChaosCluster, servers: str) -> None:
+        options = self.options
+        if options.program is None or self._tap is None:
+            return
+        brokers = Brokers(Session(servers, timeout_s=ADMIN_TIMEOUT_S))
+        self._trial = Trial(
+            options.program,
+            self._tap,
+            self.timeline,
+            brokers,
+            servers=cluster.program_servers,
+            directory=self.directory,
+            log=self.log,
+            sleep=self.sleep,
+        )
+        self._program_faults = ProgramFaults(
+            self._trial, self.timeline, brokers, log=self.log, sleep=self.sleep
+        )
+        self._trial.start(servers, rate_per_s=options.rate_per_s, seed=options.seed)
 
     def _start_cluster(self) -> str:
         """Start the cluster unless it exists, and watch it. Returns its bootstrap servers."""
@@ -190,6 +227,8 @@ class ChaosRun:
                 spare=options.spare_nodes,
                 wraps_disks=options.wraps_disks,
                 has_client_proxies=options.has_client_proxies,
+                tap=self._tap,
+                tap_port=options.program.base_port if options.program else None,
             )
             self.cluster.start(self.cluster.nodes)
             servers = self.cluster.bootstrap_servers
@@ -201,7 +240,7 @@ class ChaosRun:
                 for number, server in enumerate(parse_servers(servers), 1)
             }
             self.log(f"using the cluster at {servers}, without faults")
-        self.watch = TopicWatch(addresses, self.topic)
+        self.watch = TopicWatch(addresses, self._target_topic)
         if self.cluster is not None:
             self.watch.members = set(self.cluster.nodes)
         self.watch.start()
@@ -214,23 +253,28 @@ class ChaosRun:
     def _start_clients(self, servers: str) -> None:
         """Start the clients, and wait for their first writes. Faults also wait for commits."""
         options = self.options
+        is_probe = options.program is not None
+        rate_per_s = PROBE_RATE_PER_S if is_probe else options.rate_per_s
         self.fleet = Fleet(
             bootstrap_servers=servers,
             topic=self.topic,
             partitions=PARTITIONS,
             history=self.history,
             log=self.directory / "clients.log",
-            rate_per_s=options.rate_per_s,
+            rate_per_s=rate_per_s,
+            is_probe=is_probe,
             observes=not options.isolates,
             racks=self._racks(),
             copies=options.copies,
             is_tuned=options.is_tuned,
             expects_loss=options.expects_loss,
         )
-        missing = "" if len(self.fleet.libraries) > 1 else " (aiokafka is not installed)"
+        missing = (
+            "" if is_probe or len(self.fleet.libraries) > 1 else " (aiokafka is not installed)"
+        )
         self.log(
             f"starting clients of {' and '.join(self.fleet.libraries)}{missing}: "
-            f"{options.rate_per_s:.0f} writes/s"
+            f"{rate_per_s:.0f} writes/s"
         )
         self.fleet.start()
         began_ns = time.monotonic_ns()
@@ -264,6 +308,7 @@ class ChaosRun:
     def _make_faults(self, cluster: ChaosCluster, servers: str) -> Faults:
         assert self.watch is not None
         assert self.fleet is not None
+        program = self._program_faults
         brokers = Brokers(Session(servers, timeout_s=ADMIN_TIMEOUT_S))
         return Faults(
             cluster,
@@ -279,13 +324,14 @@ class ChaosRun:
                 since_ns=time.monotonic_ns() - int(READ_LATELY_S * NS_PER_S)
             ),
             moves=Moves(
-                self.topic,
+                self._target_topic,
                 nodes=list(cluster.nodes),
                 brokers=brokers,
                 sleep=self.sleep,
                 rng=random.Random(self.options.seed),
             ),
             work=FullDiskWork(brokers, self.sleep),
+            coordinator_of_program=program.coordinator if program else lambda _: -1,
         )
 
     def _racks(self) -> list[str]:
@@ -306,7 +352,8 @@ class ChaosRun:
             replicas = int(settings.get("default.replication.factor", usual))
             in_sync = int(settings.get("min.insync.replicas", max(1, replicas - 1)))
             configs = {"min.insync.replicas": in_sync}
-            names = [self.topic]
+            program = self.options.program
+            names = [self.topic, *(program.topics if program else ())]
             if self.options.copies:
                 names += [copy_topic(self.topic, library) for library in (LIBRDKAFKA, AIOKAFKA)]
             connect(TopicAdmin, brokers).create_topics(
@@ -337,6 +384,10 @@ class ChaosRun:
                 self._add_problems(self.faults.check())
             if self.fleet is not None:
                 self._add_problems(self.fleet.restart_ended())
+            if self._trial is not None:
+                self._add_problems(self._trial.tick())
+            if self._program_faults is not None:
+                self._add_problems(self._program_faults.proofs.take_problems())
             self._on_tick()
             left_s = until_s - time.monotonic()
             if left_s <= 0:
@@ -386,11 +437,23 @@ class ChaosRun:
                     self.log(f"{part.name}: {part.title}")
                 limit_s = part.repeated_limit_s if number > 1 else part.writes_resume_within_s
                 self._round(replace(part, writes_resume_within_s=limit_s), self.faults)
+                if not self._has_program_continued():
+                    return
             if self._is_stuck:
                 self.log("no more rounds start, because a step has failed again in the same way")
                 return
             if time.monotonic() >= end_s:
                 return
+
+    def _has_program_continued(self) -> bool:
+        """Wait until the user's program works again. Return False if no more faults can test it."""
+        if self._trial is None:
+            return True
+        if (problem := self._trial.await_recovery()) is not None:
+            self._add_problems([problem])
+        elif self._trial.is_finished:
+            self._trial.not_tested.append("any further fault, because the program has finished")
+        return problem is None and not self._trial.is_finished
 
     def _carry_out(self, scenario: Scenario, faults: Faults) -> dict[str, int]:
         """Carry out the steps, and check what each expects before the next one.
@@ -411,9 +474,18 @@ class ChaosRun:
             earlier_faults = len(self.timeline.faults)
             if not step.is_repair:
                 moments.setdefault("fault", began_ns)
+            owner = self._program_faults if step.do in PROGRAM_ACTIONS else faults
             try:
-                getattr(faults, f"do_{step.do}")(**step.arguments)
+                getattr(owner, f"do_{step.do}")(**step.arguments)
             except ClientError as error:
+                if (
+                    self._trial is not None
+                    and scenario.optional
+                    and isinstance(error, Inapplicable)
+                ):
+                    self._trial.not_tested.append(f"{scenario.name}, because {error}")
+                    self.log(f"not tested, because {error}")
+                    return moments
                 problem = f"{scenario.name}: {step.do} failed: {error}"
                 if problem in self.problems:
                     self._is_stuck = True
@@ -477,6 +549,8 @@ class ChaosRun:
         self._judged = []
         moments = self._carry_out(scenario, faults)
         needs_repair = self.timeline.has_fault
+        if self._program_faults is not None:
+            self._program_faults.do_repair_program()
         faults.heal_all()
         if needs_repair:
             moments["cure"] = time.monotonic_ns()
@@ -654,6 +728,11 @@ class ChaosRun:
         assert self.fleet is not None
         self.sleep(CALM_S)
         self.timeline.rounds_end_s = self.timeline.now_s()
+        program = None
+        if self._trial is not None:
+            if not self.timeline.faults:
+                self._add_problems(["no fault has met the program, so it was not tested"])
+            program = self._trial.conclude()
         self.log("stopping the clients")
         self._add_problems(self.fleet.stop(self.sleep))
         self.log("reading all partitions from the beginning")
@@ -683,4 +762,5 @@ class ChaosRun:
             expects_loss=self.options.expects_loss,
             missed_limits=tuple(dict.fromkeys(self._missed_limits)),
             load=self._load,
+            program=program,
         )

@@ -16,17 +16,22 @@ from raftlog.base.system.processes import CAN_LIMIT_FILES, CAN_PAUSE
 
 from .expectations import LOSS, NEW_LEADER, NO_FAILOVER
 from .faults import Faults
+from .program.actions import ProgramFaults
+from .roles import OF_PROGRAMS
 
 MINUTES: Final = 1.0
 SLOW_ROUNDS_SHARE: Final = 0.3  # The share of random rounds that also have slow links.
 
 ACTIONS: Final = {
     name.removeprefix("do_"): method
-    for name, method in vars(Faults).items()
+    for owner in (Faults, ProgramFaults)
+    for name, method in vars(owner).items()
     if name.startswith("do_")
 }
+PROGRAM_ACTIONS: Final = frozenset(name for name in ACTIONS if hasattr(ProgramFaults, f"do_{name}"))
 REPAIRS: Final = frozenset(
     {"start", "resume", "heal", "elect", "wait", "wait_moved", "repair_disks", "follow_advice"}
+    | {"repair_program"}
 )
 RELEASE_CHANGES: Final = frozenset({"upgrade", "downgrade"})
 # These need nodes that launcher.py has started.
@@ -36,6 +41,7 @@ DISK_FAULTS: Final = ("slow_disk", "hang_disk", "take_space", "fill_with_records
 OF_SOME_SYSTEMS: Final = {
     "starve": (CAN_PAUSE, "starves nodes, which needs Linux or macOS"),
     "pause": (CAN_PAUSE, "pauses nodes, which needs Linux or macOS"),
+    "pause_program": (CAN_PAUSE, "pauses the program, which needs Linux or macOS"),
     "fill_disk": (CAN_LIMIT_FILES, "fills disks, which needs Linux"),
     **dict.fromkeys(
         DISK_FAULTS, (CAN_DELAY_FLUSHES, "has slow, hung or full disks, which needs Linux")
@@ -80,6 +86,16 @@ class Scenario:
     repair_pauses_s_max: float | None = None
     keeps_leaders: bool = False
     expect: tuple[str, ...] = ()
+    optional: bool = False
+    program: Mapping[str, Any] = field(default_factory=dict)  # Some fields of a `Program`.
+
+    @property
+    def needs_program(self) -> bool:
+        return any(
+            step.do in PROGRAM_ACTIONS or each in OF_PROGRAMS
+            for step in self.all_steps
+            for each in (None, *step.arguments.values())
+        )
 
     @property
     def expected_of_round(self) -> tuple[str, ...]:
@@ -135,7 +151,7 @@ class Scenario:
     @property
     def why_impossible(self) -> str | None:
         """The part of the scenario that this system can't run, or None."""
-        done = {step.do for step in self.all_steps}
+        done = {step.do for part in self.rounds if not part.optional for step in part.steps}
         for action, (is_possible, why) in OF_SOME_SYSTEMS.items():
             if action in done and not is_possible:
                 return why

@@ -17,7 +17,15 @@ from raftlog.clients.connection.errors import ClientError, InvalidArgument, file
 from .expectations import LOSS
 from .scenario import ACTIONS, Scenario, Step
 from .scenario_checks import check_settings, check_steps
-from .scenario_keys import ACTION_KEYS, FILE_KEYS, PART_KEYS, ROUND_KEYS, STEP_KEYS, check_keys
+from .scenario_keys import (
+    ACTION_KEYS,
+    FILE_KEYS,
+    PART_KEYS,
+    PROGRAM_KEYS,
+    ROUND_KEYS,
+    STEP_KEYS,
+    check_keys,
+)
 
 SCENARIO_SUFFIX: Final = ".toml"
 
@@ -79,6 +87,8 @@ def _scenario(raw: dict[str, Any], name: str) -> Scenario:
     check_keys(raw, {**FILE_KEYS, **ROUND_KEYS}, required=("title", "writes_resume_within_s"))
     if raw.get("steps") and raw.get("parts"):
         raise ValueError(f"{name} has both steps and parts")
+    with _inside("program"):
+        check_keys(raw.get("program", {}), PROGRAM_KEYS, required=())
     inherited = {key: value for key, value in raw.items() if key in ROUND_KEYS}
     parts = []
     for number, part in enumerate(raw.get("parts", ()), 1):

@@ -11,7 +11,7 @@ from raftlog.base.text.names import quoted_with_hint
 
 from .expectations import EXPECTATIONS
 from .faults import KINDS_OF_LINKS, WAYS
-from .roles import LEADER_OF, LEADERS_OF_PARTITIONS, PARTITIONS, ROLES
+from .roles import LEADER_OF, LEADER_OF_TOPIC, LEADERS_OF_PARTITIONS, PARTITIONS, ROLES
 
 
 class Values(NamedTuple):
@@ -61,6 +61,8 @@ def _one_of(choices: Collection[str]) -> Values:
 
 
 def _are_nodes(value: Any) -> bool:
+    if isinstance(value, str) and value.startswith(LEADER_OF_TOPIC):
+        return value != LEADER_OF_TOPIC
     return (_is_count(value) and value > 0) or _is_among(value, (*ROLES, *LEADERS_OF_PARTITIONS))
 
 
@@ -80,10 +82,15 @@ TABLES: Final = Values(
     "a list of tables",
     lambda value: isinstance(value, list) and all(isinstance(item, dict) for item in value),
 )
+WORDS: Final = Values(
+    "a list of strings",
+    lambda value: isinstance(value, list) and all(isinstance(item, str) for item in value),
+)
 NODES: Final = Values(
     "a role, or a node's number without quotes",
     _are_nodes,
-    f"the roles are {', '.join(ROLES)}, and {LEADER_OF}0 to {LEADER_OF}{PARTITIONS - 1}",
+    f"the roles are {', '.join(ROLES)}, {LEADER_OF_TOPIC}TOPIC, "
+    f"and {LEADER_OF}0 to {LEADER_OF}{PARTITIONS - 1}",
 )
 EXPECT: Final = Values(
     "a list of expectations", _are_expectations, f"the expectations are {', '.join(EXPECTATIONS)}"
@@ -95,6 +102,7 @@ FILE_KEYS: Final[Mapping[str, Key]] = {
     "steps": Key(TABLES, "The steps of one round. A scenario has either `steps` or `parts`."),
     "parts": Key(TABLES, "Several lists of steps, each repaired and measured separately."),
     "settings": Key(TABLE, "Settings of all nodes."),
+    "program": Key(TABLE, "[Your own program](#your-own-program), and where its records are."),
     "tuned": Key(
         SWITCH,
         "With `false`, nodes and clients run with their default settings, and the limit for writes "
@@ -142,6 +150,46 @@ PART_KEYS: Final[Mapping[str, Key]] = {
     "title": Key(STRING, "Printed when the part begins. Required."),
     "about": FILE_KEYS["about"],
     "steps": Key(TABLES, "The steps of the part. Required."),
+    "optional": Key(
+        SWITCH,
+        "If a step does not apply to your program, the verdict lists the part as not tested. "
+        "Otherwise the run fails.",
+    ),
+}
+# The fields of `Program`. Each is also an option of `chaos run`.
+PROGRAM_KEYS: Final[Mapping[str, Key]] = {
+    "command": Key(
+        WORDS,
+        "The program and its arguments, in which `{bootstrap}` stands for the cluster's addresses. "
+        "Without it, the run waits for a program that you start by hand.",
+    ),
+    "input": Key(STRING, "The topic that it reads. The run writes numbered records there."),
+    "output": Key(STRING, "The topic that it writes."),
+    "arrived": Key(
+        WORDS,
+        "Instead of `output`: a command that prints the id of each record that has arrived, one in "
+        "each line. It runs several times.",
+    ),
+    "examples": Key(
+        STRING, "A file with values for the input, as JSON lines or CSV. The first 100 are used."
+    ),
+    "id": Key(
+        STRING,
+        "The field that has the id, such as `order.id`. By default, the id is the record's key.",
+    ),
+    "output_id": Key(STRING, "The field that has the id in the output, if it is another one."),
+    "printed": Key(STRING, "A file to which a producer appends its ids, instead of printing them."),
+    "pattern": Key(
+        STRING,
+        "A regular expression whose first group finds the id in a producer's line. By default, "
+        "each line that has one word is an id.",
+    ),
+    "exactly_once": Key(SWITCH, "A repeated record fails the run."),
+    "in_order": Key(
+        SWITCH, "A record that overtakes another of the same partitions fails the run."
+    ),
+    "restarts": Key(SWITCH, "The program may end at any fault, as under a service manager."),
+    "base_port": Key(COUNT, "The program's port of node 1. Those of the other nodes follow."),
 }
 STEP_KEYS: Final[Mapping[str, Key]] = {
     "do": Key(STRING, "The action. Required."),
@@ -168,6 +216,7 @@ ACTION_KEYS: Final[Mapping[str, Key]] = {
     "clients": Key(SWITCH, "Also slows the links of clients. It needs `--network namespaces`."),
     "spare_bytes": Key(COUNT, "The room that is left."),
     "throttle_bytes_per_s": Key(COUNT, "Limits the rate at which each node copies moved replicas."),
+    "at_commit": Key(SWITCH, "Wait until a commit is stored, and kill before its answer arrives."),
     "timeout_s": Key(SECONDS, "The step fails after this time."),
 }
 

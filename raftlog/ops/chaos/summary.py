@@ -12,6 +12,7 @@ from raftlog.base.text.display import counted
 from .checking.histories import Anomaly, Verdict
 from .faults import named
 from .outcome import Outcome
+from .program.instances import LAST_LINES
 from .timeline import Fault, Resumption, Timeline, disk_lane, sample_at
 from .watch import TopicView
 
@@ -20,6 +21,7 @@ WHY_ACKS_1_LOSES: Final = (
     "before its followers have it, so a failover can lose the record; that does not fail the "
     "check, unless a consumer has read the record"
 )
+ONLY_THE_CLUSTER: Final = "only the cluster was tested, with the run's own clients"
 LOSS_IS_EXPECTED: Final = "the scenario expects this loss, and the anomalies that follow from it"
 
 
@@ -165,11 +167,13 @@ def describe_kinds(anomalies: Iterable[Anomaly]) -> str:
 def describe_failure(outcome: Outcome) -> str:
     """Say why a run has failed: first the kinds of its anomalies, and last its time limits."""
     reasons = []
+    if outcome.program is not None and outcome.program.failure is not None:
+        reasons.append(outcome.program.failure)
     if outcome.unexpected_anomalies:
         reasons.append(describe_kinds(outcome.unexpected_anomalies))
     if others := [each for each in outcome.problems if each not in outcome.missed_limits]:
         more = f" (and {counted(len(others) - 1, 'more problem')})" if others[1:] else ""
-        reasons.append(others[0] + more)
+        reasons.append(others[0].partition(LAST_LINES)[0] + more)
     if outcome.missed_limits:
         records = "" if reasons else "the records passed the check, but "
         reasons.append(f"{records}a time limit was missed{_describe_load(outcome)}")

@@ -11,7 +11,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from raftlog.base.codes import ApiKey
@@ -64,7 +64,8 @@ class TopicView:
     brokers: frozenset[int] = frozenset()
     partitions: tuple[PartitionView, ...] = ()
     other_in_sync: bool = True
-    coordinators: tuple[int, ...] = ()  # The leaders of the partitions of __transaction_state.
+    # The leaders of the partitions of all topics, by name.
+    leaders: Mapping[str, tuple[int, ...]] = field(default_factory=dict)
     nodes: tuple[NodeReplicas, ...] = ()
     voters: frozenset[int] = frozenset()  # Empty if the active controller has not answered.
 
@@ -165,7 +166,6 @@ class TopicWatch:
         partitions = sorted(
             found.pop(self.topic, ()), key=lambda partition: partition.partition_index
         )
-        coordinators = tuple(partition.leader_id for partition in found.get(TRANSACTION_TOPIC, ()))
         others = [partition for topic in found.values() for partition in topic]
         return TopicView(
             seen_s=asked_s,
@@ -173,7 +173,10 @@ class TopicWatch:
             quorum_epoch=epoch,
             brokers=frozenset(broker.node_id for broker in metadata.brokers),
             partitions=tuple(map(_partition, partitions)),
-            coordinators=coordinators,
+            leaders={
+                topic.name: tuple(each.leader_id for each in topic.partitions)
+                for topic in metadata.topics
+            },
             voters=voters,
             nodes=count_replicas(
                 (partition.replica_nodes, partition.isr_nodes)

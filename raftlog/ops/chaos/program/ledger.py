@@ -1,0 +1,104 @@
+"""PURE: finds the lost, repeated and reordered records of a program.
+
+The program and the cluster together count as one partition. An expected record is a send to it, and
+the results are its final read. So the checker of histories decides.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from ..checking.histories import Operation, check
+
+RESULTS: Final = "results"
+LOST: Final = "lost"
+REPEATED: Final = "repeated"
+REORDERED: Final = "reordered"
+KINDS: Final = {"lost_write": LOST, "duplicate": REPEATED, "misordered": REORDERED}
+
+
+class Expected(NamedTuple):
+    """A record of the program's input, or one whose id it has printed."""
+
+    id: str
+    at_s: float  # When it was acknowledged or printed.
+    partition: int = 0
+    offset: int | None = None  # A printed record has none.
+    example: int = 0
+    value: str = ""
+
+
+class Arrival(NamedTuple):
+    id: str | None  # None if the record has no id.
+    at_s: float | None = None
+    partition: int = 0
+
+
+class Finding(NamedTuple):
+    kind: str
+    record: Expected
+    arrival: Arrival | None = None  # The one that was repeated, or that came too late.
+
+
+def findings_in(expected: Sequence[Expected], arrivals: Sequence[Arrival]) -> list[Finding]:
+    """Return what is wrong, in the order of the expected records.
+
+    An id that is expected twice must arrive twice. Only records that share both their partitions
+    must keep their order. Arrivals with other ids are ignored.
+    """
+    counts = Counter[str | None](each.id for each in expected)
+    known = [each for each in arrivals if each.id in counts]
+    values = [
+        f"{id_}#{min(copy, counts[id_])}" for id_, copy in _numbered(each.id for each in known)
+    ]
+    first_offsets = {value: offset for offset, value in reversed(list(enumerate(values)))}
+
+    sends: list[Operation] = []
+    for record, (id_, copy) in zip(expected, _numbered(each.id for each in expected), strict=True):
+        value = f"{id_}#{copy}"
+        offset = first_offsets.get(value, -1)
+        route = f"{record.partition} to {known[offset].partition if offset >= 0 else None}"
+        fields = {"partition": RESULTS, "value": value, "offset": offset, "idempotent": True}
+        # The copies of one record may overtake each other.
+        sends.append(
+            Operation(len(sends), "send", route, 0, "ok", 0, fields | {"ordered": copy == 1})
+        )
+    records = [(RESULTS, offset, value) for offset, value in enumerate(values)]
+    final = Operation(
+        len(sends), "final_read", "run", 1, "ok", 1, {"partition": RESULTS, "records": records}
+    )
+
+    repeats = defaultdict(list)
+    for offset, value in enumerate(values):
+        if offset != first_offsets[value]:
+            repeats[value].append(known[offset])
+    found = []
+    for anomaly in check([*sends, final]).anomalies:
+        if kind := KINDS.get(anomaly.kind):
+            send = anomaly.proof[0]
+            arrival = None if kind == LOST else known[send.fields["offset"]]
+            if kind == REPEATED:
+                arrival = repeats[send.fields["value"]].pop(0)
+            found.append((send.id, Finding(kind, expected[send.id], arrival)))
+    return [finding for _, finding in sorted(found, key=lambda pair: pair[0])]
+
+
+def _numbered[T](ids: Iterable[T]) -> Iterator[tuple[T, int]]:
+    """Yield each id with the number of times that it has occurred so far."""
+    counts: Counter[T] = Counter()
+    for each in ids:
+        counts[each] += 1
+        yield each, counts[each]
+
+
+def copies_by_example(
+    records: Sequence[Expected], arrivals: Sequence[Arrival]
+) -> dict[int, set[int]]:
+    """Return how often the records of each example have arrived. A filter drops them all."""
+    counts = Counter(each.id for each in arrivals)
+    copies = defaultdict(set)
+    for record in records:
+        copies[record.example].add(counts[record.id])
+    return dict(copies)
