@@ -134,7 +134,7 @@ class ChaosRun:
         self.history = options.history or self.directory / "history.jsonl"
         if self.history.exists() and self.history.stat().st_size:
             raise ClientError(f"{self.history} already has a history")
-        self._pauses = None if options.is_tuned else ClientPauses()
+        self._pauses = None if options.is_tuned or options.program else ClientPauses()
         self.reader = HistoryReader(self.history, self._pauses)
         self.cluster: ChaosCluster | None = None
         self.fleet: Fleet | None = None
@@ -685,7 +685,8 @@ class ChaosRun:
         self.timeline.resumptions.append(resumption)
         what = MEASURES[scenario.measure].description
         taken = "not in time" if took_s is None else f"{took_s:.1f} s"
-        self.log(f"{what}: {taken} (limit {scenario.writes_resume_within_s:g} s)")
+        if self._trial is None or not resumption.in_time:
+            self.log(f"{what}: {taken} (limit {scenario.writes_resume_within_s:g} s)")
         if not resumption.in_time:
             # Writes that never resume are more than slow.
             note = self.problems.append if took_s is None else self._miss_limit

@@ -107,7 +107,7 @@ FILE_KEYS: Final[Mapping[str, Key]] = {
         SWITCH,
         "With `false`, nodes and clients run with their default settings, and the limit for writes "
         "also holds for each single producer, consumer and group. By default, they get shorter "
-        "timeouts, which the run lists.",
+        "timeouts, which the report lists.",
     ),
     "copies": Key(
         SWITCH, "Clients also copy the topic in transactions. The copies must equal the original."

@@ -13,7 +13,7 @@ from .checking.histories import Anomaly, Verdict
 from .faults import named
 from .outcome import Outcome
 from .program.instances import LAST_LINES
-from .timeline import Fault, Resumption, Timeline, disk_lane, sample_at
+from .timeline import PROGRAM_LANE, REQUESTS_LANE, Fault, Resumption, Timeline, disk_lane, sample_at
 from .watch import TopicView
 
 WHY_ACKS_1_LOSES: Final = (
@@ -41,6 +41,8 @@ def describe_round(timeline: Timeline, resumption: Resumption) -> Iterator[str]:
 
 def describe_fault(timeline: Timeline, fault: Fault) -> Account:
     outage = fault.outage
+    if outage.lane in (PROGRAM_LANE, REQUESTS_LANE):
+        return Account(fault.text, "the fault was not one of a node")
     before = sample_at(timeline.states, outage.start_s).view
     # After the repair, the former leaders may lead again.
     end_s = math.inf if outage.end_s is None else outage.end_s

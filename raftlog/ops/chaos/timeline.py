@@ -20,6 +20,9 @@ from .replay import Replay
 from .watch import TopicView
 
 NS_PER_S: Final = 10**9
+# The lanes for the faults of the user's program, and for those of its requests.
+PROGRAM_LANE: Final = "program"
+REQUESTS_LANE: Final = "requests"
 
 
 @dataclass(slots=True)

@@ -69,6 +69,11 @@ def setting(line: str) -> str:
         (step('do = "slow", loss_percent = 101'), "a number from 0 to 100"),
         (step('do = "damage", nodes = 1'), "damage needs an earlier step that does kill"),
         (step('do = "corrupt", nodes = "all"'), "corrupt takes one node"),
+        (step('do = "kill_program"'), "needs your program"),
+        (step('do = "kill", nodes = "group-coordinator"'), "needs your program"),
+        (step('do = "kill", nodes = "leader-of:"'), "leader-of:TOPIC"),
+        (KILL + '[program]\ncommand = "python x.py"', "program: command is a list of strings"),
+        (KILL + '[program]\ninputs = "x"', "did you mean 'input'"),
         (step('do = "grow"'), "grow needs the key spare_nodes"),
         (setting("min.insync.replica = 1"), "did you mean 'min.insync.replicas'"),
         (setting('"log.segment.bytes" = "much"'), "log.segment.bytes"),
@@ -136,4 +141,4 @@ def test_random_rounds_keep_expectations_and_lose_nothing_on_purpose() -> None:
 
 def test_the_examples_of_the_manual_are_valid() -> None:
     examples = [text for kind, text in blocks(read_page("chaos-scenarios")) if kind == "toml"]
-    assert [len(parse(text, "x.toml").all_steps) for text in examples] == [2, 4]
+    assert [len(parse(text, "x.toml").all_steps) for text in examples] == [2, 4, 2]

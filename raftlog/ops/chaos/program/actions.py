@@ -15,15 +15,14 @@ from raftlog.clients.connection.lookups import GROUP, TRANSACTION
 
 from ..proofs import Proofs
 from ..roles import GROUP_COORDINATOR
-from ..timeline import Fault, Timeline
+from ..timeline import PROGRAM_LANE, REQUESTS_LANE, Fault, Timeline
 from .instances import Instance
 from .tap import Held
-from .trial import LANE, Trial
+from .trial import Trial
 
-REQUESTS_LANE: Final = "requests"
 DROPPED_ANSWERS: Final = 3
 SIZE_CONFIG: Final = "max.message.bytes"
-SPREAD_S: Final = 0.5  # All brokers know a new config after this long.
+SPREAD_S: Final = 0.5  # The cluster knows of a new config, or of a closed connection, after this.
 AWAKE_S: Final = 2.0  # The time in which a frozen instance finishes what it was doing.
 POLL_S: Final = 0.1
 FIRST_COMMIT_S: Final = 10.0  # Clients commit every five seconds by default.
@@ -151,16 +150,16 @@ class ProgramFaults:
         self._instances.kill(killed)
         self._paused = []
         self._tap.discard_held()
-        self._timeline.finish(lane=LANE)
+        self._timeline.finish(lane=PROGRAM_LANE)
         text = f"killed the program{' right after a commit' if at_commit else when}"
-        self._record(LANE, "down", text)
+        self._record(PROGRAM_LANE, "down", text)
         self._timeline.finish(lane=REQUESTS_LANE, kind="held")
         self.proofs.require(
             lambda: all(each.process.returncode for each in killed),
             otherwise="the program had ended before it was killed",
         )
         self._trial.restart()
-        self._timeline.finish(lane=LANE)
+        self._timeline.finish(lane=PROGRAM_LANE)
 
     def do_pause_program(self) -> None:
         """Freeze the program with SIGSTOP until `repair_program`, and end its group session. It may
@@ -172,7 +171,7 @@ class ProgramFaults:
         self._paused = list(self._instances.running)
         for instance in self._paused:
             set_group_paused(instance.process, True)
-        self._record(LANE, "paused", "froze the program")
+        self._record(PROGRAM_LANE, "paused", "froze the program")
         self.proofs.require(
             lambda: has_been_paused(self._paused[-1].process),
             otherwise="froze the program, but its process still runs",
@@ -189,7 +188,7 @@ class ProgramFaults:
         count = self._traffic.new_member_count
         self._instances.start()
         second = self._instances.running[-1]
-        self._record(LANE, "twice", "started a second instance of the program")
+        self._record(PROGRAM_LANE, "twice", "started a second instance of the program")
         self.proofs.require(
             lambda: self._traffic.new_member_count > count or second not in self._instances.running,
             otherwise="the second instance has not joined the group",
@@ -215,8 +214,9 @@ class ProgramFaults:
             self._instances.stop(older, self._sleep)
             self._log("stopped the older instance of the program")
         if self._is_twice:  # An instance that has ended may not have left its group.
-            self._trial.expire_sessions()
-        self._timeline.finish(lane=LANE)
+            self._sleep(SPREAD_S)
+            self._trial.expire_sessions(spared=self._tap.connected_members)
+        self._timeline.finish(lane=PROGRAM_LANE)
         self._timeline.finish(lane=REQUESTS_LANE)
 
     @property

@@ -44,6 +44,12 @@ class Tap:
         self.held_count = 0
         self.answers_to_drop = 0
         self._crash_count = 0
+        self._members: dict[asyncio.StreamReader, str] = {}  # Those of the open connections.
+
+    @property
+    def connected_members(self) -> set[str]:
+        """The ids of the group members whose processes still have a connection."""
+        return set(self._members.copy().values())
 
     def discard_held(self) -> None:
         """Stop holding, and close the connections that wait. Their program has crashed."""
@@ -64,6 +70,7 @@ class Tap:
         try:
             await asyncio.wait(pipes, return_when=asyncio.FIRST_COMPLETED)
         finally:
+            self._members.pop(reader, None)
             await cancel_and_wait(pipes)
             broker_writer.close()
 
@@ -79,6 +86,8 @@ class Tap:
                         api_key, header.api_version, frame[header.body_offset :]
                     )
                     self.traffic.note_request(api_key, request)
+                    if member_id := getattr(request, "member_id", None):
+                        self._members[reader] = member_id
                     if getattr(request, "acks", None) != 0:
                         asked[header.correlation_id] = api_key, header.api_version, request
                 if api_key == ApiKey.PRODUCE and not await self._may_pass(Held.WRITES):

@@ -18,7 +18,9 @@ OF_MEMBERS: Final = frozenset(
         ApiKey.STREAMS_GROUP_HEARTBEAT,
     }
 )
-WATCHED: Final = COMMITS | OF_MEMBERS | {ApiKey.PRODUCE, ApiKey.METADATA, ApiKey.END_TXN}
+WATCHED: Final = (
+    COMMITS | OF_MEMBERS | {ApiKey.PRODUCE, ApiKey.METADATA, ApiKey.END_TXN, ApiKey.HEARTBEAT}
+)
 ACKS: Final = {-1: "all", 0: "0", 1: "1"}
 
 

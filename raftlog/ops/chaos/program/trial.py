@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -21,7 +21,7 @@ from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
 
 from ..roles import PARTITIONS
-from ..timeline import Fault, Timeline
+from ..timeline import PROGRAM_LANE, Fault, Timeline
 from .arrivals import OutputTopic, PrintedIds, Query, fields_with
 from .feed import Examples, Feed
 from .instances import Instance, Instances, with_last_lines
@@ -30,7 +30,6 @@ from .plan import ONE_WORD, Program
 from .tap import Tap
 from .verdict import KINDS, ProgramVerdict, examples_of, failing_kinds, longest_gap_s
 
-LANE: Final = "program"
 TICK_S: Final = 0.1
 START_TIMEOUT_S: Final = 60.0
 BY_HAND_TIMEOUT_S: Final = 600.0
@@ -44,6 +43,10 @@ CALM_S_MIN: Final = 3.0
 BACKLOG_MIN: Final = 300
 RESTART_PAUSE_S: Final = 1.0
 ENDS_MAX: Final = 3
+SHORT_SESSIONS: Final = (
+    "the run ends the session of a dead or frozen instance at once. In production, such a pause "
+    "also lasts for session.timeout.ms"
+)
 
 
 class Trial:
@@ -82,7 +85,7 @@ class Trial:
         self._copies: dict[int, int] = {}  # How often each example arrives without faults.
         self._backlog_max = math.inf
         self._reached_count = 0  # The feed had written this many when the newest result was due.
-        self._wanted_count = 0.0
+        self._awaited_count = 0
         self._has_stalled = False
         self._notes: dict[str, None] = {}
         self._is_checking = False
@@ -227,9 +230,9 @@ class Trial:
     def tick(self) -> list[str]:
         """Feed the program, read its ids, and restart it if it has ended. Return new problems."""
         if self._feed is not None:
-            self._feed.send(
-                count_max=max(self._reached_count + self._backlog_max, self._wanted_count)
-            )
+            if self._feed.sent_count >= self._feed_limit:
+                self._has_results_after(0)  # The program may have caught up meanwhile.
+            self._feed.send(count_max=self._feed_limit)
         elif self.program.printed is not None:
             self._take_printed([self.program.printed])
         else:
@@ -238,6 +241,10 @@ class Trial:
         if self._restart_s is not None and time.monotonic() >= self._restart_s:
             self.restart()
         return problems
+
+    @property
+    def _feed_limit(self) -> float:
+        return max(self._reached_count, self._awaited_count) + self._backlog_max
 
     def _take_printed(self, paths: Sequence[Path]) -> None:
         now_s = self._timeline.now_s()
@@ -260,7 +267,7 @@ class Trial:
         self._end_count += 1
         if self._end_count == ENDS_MAX:
             raise ClientError(with_last_lines(f"{text}, {ENDS_MAX} times", instance))
-        band = self._timeline.begin(LANE, "died", "ended")
+        band = self._timeline.begin(PROGRAM_LANE, "died", "ended")
         band.end_s = band.start_s + RESTART_PAUSE_S
         self._timeline.faults.append(Fault(text, band))
         problem = f"{text}; if a service manager starts it again, give --restarts"
@@ -273,15 +280,15 @@ class Trial:
         self.instances.start()
         self._log("started the program again")
 
-    def expire_sessions(self) -> None:
+    def expire_sessions(self, *, spared: Collection[str] = ()) -> None:
         """Remove the program's members from its groups, as their session timeout would later."""
+        admin = connect(GroupAdmin, self._brokers)
         for group in self._traffic.groups:
             with suppress(ClientError):  # Then the session expires by itself.
-                if connect(GroupAdmin, self._brokers).remove_members(group, all_members=True):
-                    self.note(
-                        "the run ends the sessions of dead and frozen instances at once. "
-                        "In production, such a pause also lasts for session.timeout.ms"
-                    )
+                members = admin.remove_members(group, all_members=True, dry_run=True)
+                if ids := [each.member_id for each in members if each.member_id not in spared]:
+                    admin.remove_members(group, member_ids=ids)
+                    self.note(SHORT_SESSIONS)
 
     def note(self, text: str) -> None:
         self._notes[text] = None
@@ -298,7 +305,8 @@ class Trial:
         return self._with_last_lines(problem)
 
     def _continues(self) -> bool:
-        count = len(self._expected)
+        # If the program has lost its whole backlog, only further records can show that it works.
+        count = self._awaited_count = len(self._expected)
         return self._wait(
             lambda: self.is_finished or self._has_results_after(count), CONTINUE_TIMEOUT_S
         )
@@ -309,8 +317,6 @@ class Trial:
         arrived = [index for index in range(len(self._expected)) if self._expected[index].id in ids]
         self._reached_count = max(arrived, default=-1) + 1
         partitions = {self._expected[index].partition for index in arrived if index >= count}
-        # If the program has lost its whole backlog, only further records can show that it works.
-        self._wanted_count = count + self._backlog_max
         return len(partitions) >= (1 if self._feed is None else PARTITIONS)
 
     def _arrivals(self) -> list[Arrival]:

@@ -19,6 +19,7 @@ KINDS: Final = (LOST, REPEATED, REORDERED)
 # After these kinds of faults, another instance continues from the committed offsets.
 TAKEOVERS: Final = frozenset({"down", "paused", "twice", "died"})
 VALUE_CHARACTERS_MAX: Final = 200
+REPORT_S: Final = 1.0  # A producer prints an id within this time after the answer to its write.
 RETRY_S: Final = 5.0  # A client sends a write again within this time after it has lost the answer.
 
 
@@ -132,17 +133,19 @@ def _explain_loss(
     if record.offset is None:
         evidence = "the program printed its id"
         done = "reports a record as written before the broker has acknowledged it"
+        unheeded_s = (record.at_s - REPORT_S, record.at_s)
     elif commit := traffic.first_commit_after(record.partition, record.offset):
         evidence = f"the program committed a later offset at {commit.at_s:.1f} s"
         done = "commits an offset before the result of that record is stored"
+        unheeded_s = (record.at_s, commit.at_s)
     else:
         return "later records of its partition have arrived", None
 
     if fault is None:
         return evidence, None
-    if any(fault.outage.start_s <= at_s <= _end_s(fault) for at_s in traffic.refusal_times_s):
+    if any(min(unheeded_s) <= at_s <= max(unheeded_s) for at_s in traffic.refusal_times_s):
         cause = "the program continues after a write has failed; check each delivery"
-        return f"the broker refused writes, and {evidence}", cause
+        return f"the broker refused a write, and then {evidence}", cause
     if "0" in traffic.acks:
         return evidence, "with acks=0, the program can't know whether a write has arrived"
     return evidence, f"the program {done}"

@@ -1,4 +1,4 @@
 """Small services with planted bugs, for `raftlog chaos run -- COMMAND`.
 
-Each takes the name of its variant as its argument. `planted.py` lists them with their verdicts.
+Each takes the name of its variant as its argument. test_planted_bugs.py has their verdicts.
 """
