@@ -16,7 +16,6 @@ from raftlog_cli.terminal.output import print_error, print_pairs, print_table
 from raftlog.base.text import exact_json, patterns
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.record_reader.filters import compile_filter
-from raftlog.clients.records.text.csv_output import cell
 from raftlog.clients.records.text.input_formats import records_of_lines
 from raftlog.clients.records.text.output_formats import compile_format
 from raftlog.clients.records.text.record_types import Consumed
@@ -146,21 +145,6 @@ def test_where_says_what_it_leaves_out() -> None:
     assert notes == [
         "orders-0, offset 7 is left out: its JSON is nested too deeply to look at its fields"
     ]
-
-
-def test_no_part_of_a_cell_is_a_formula() -> None:
-    guarded = {
-        "=1": "'=1",
-        "a;=1+1": "a;'=1+1",
-        " =1": "' =1",
-        "a\n@b": "a\n'@b",
-        'a;"+1"': 'a;\'"+1"',
-        "-1+1": "'-1+1",
-        "\tx": "'\tx",
-    }
-    assert {text: cell(text) for text in guarded} == guarded
-    for text in ("-1", "-1.5e3", "a=1", "a;-1;b", '{"a": -1}', "\n".join("a" * 5)):
-        assert cell(text) == text
 
 
 def test_names_send_no_escape_codes_and_no_lines_into_a_pipe(

@@ -9,9 +9,12 @@ import csv
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
+from operator import ne
 from typing import Final
 
 from .decoding import FIX, decode_line
+from .display import counted
+from .formulas import unguarded
 from .table_layout import (
     FIELD_CHARS_MAX,
     SEPARATORS,
@@ -32,7 +35,10 @@ type Cells = dict[str, str]  # The texts of a row by column.
 
 
 class Table:
-    """The rows of a CSV file. Iterating yields each row as it arrives, as strings by column."""
+    """The rows of a CSV file. Iterating yields each row as it arrives, as strings by column.
+
+    Names and cells lose the apostrophes that guard them against formulas.
+    """
 
     def __init__(
         self,
@@ -63,12 +69,19 @@ class Table:
         self._spell = options.spell
         csv.field_size_limit(FIELD_CHARS_MAX)
         self._read_bytes = 0
+        self._last_line = ""
+        self._has_apostrophe = False  # Most files have none, and need no search for guards.
+        self._unguarded_count = 0
         text = _lines_with_newlines(self._decoded(lines, fix))
         ahead = Ahead(text)
         self._layout = recognise(ahead, options)
+        self.written_names = [name for name in self._layout.names if name]
+        if options.names is None:
+            self._layout = self._layout._replace(names=self._unguarded(self._layout.names))
         self._may_be_short = options.may_be_short
         self._text = chain(ahead.lines[self._layout.lines_before :], text)
         self.line = 0  # The first line of the latest row.
+        self._row: list[str] = []
         self.names = [name for name in self._layout.names if name]
         self.separator = self._layout.separator
         self.may_lack_names = self._layout.may_lack_names
@@ -85,7 +98,7 @@ class Table:
         before = layout.lines_before
         is_plain = all(names)
         rows = csv.reader(
-            self._text,
+            self._noting_lines(),
             delimiter=layout.separator,
             skipinitialspace=layout.skips_spaces,
             strict=True,
@@ -94,24 +107,27 @@ class Table:
         # With one column, an empty line is a row whose cell is empty, unless no other row follows.
         blanks = 0
         try:
-            for row in rows:
+            for written in rows:
+                row = self._unguarded(written) if self._has_apostrophe else written
                 if row and blanks:
+                    self._row = [""]
                     for self.line in range(before + line - blanks, before + line):
                         yield {names[0]: ""}
                     blanks = 0
                 self.line = before + line
+                self._row = written
                 if not row:
                     blanks += width == 1
                 elif len(row) == width and is_plain and row[0].strip():
                     yield dict(zip(names, row))  # noqa: B905  `strict` would take a third longer.
                 # Spreadsheets write an empty row as separators only. Such a row is skipped.
-                elif any(map(str.strip, row)) or width == 1:
+                elif any(map(str.strip, row)) or width == 1 or '"' in self._last_line:
                     try:
                         fields = self._fitted(row, place_of(before + line, before + rows.line_num))
                     except TableProblem as problem:
                         if self._refuse is None:
                             raise
-                        self._refuse(row, problem)
+                        self._refuse(written, problem)
                     else:
                         yield fields
                 line = rows.line_num + 1
@@ -122,6 +138,15 @@ class Table:
                 f"the empty lines from line {before + line - blanks} to the end are left out; "
                 'write "" for a row whose only cell is empty'
             )
+        if self._unguarded_count:
+            cells = counted(self._unguarded_count, "cell")
+            self._note(f"removed the apostrophe that guards against a formula from {cells}")
+
+    @property
+    def written_row(self) -> list[str]:
+        """The cells of the latest row as the file has them, for each of the `names`."""
+        cells = dict(zip(self._layout.names, self._row, strict=False))
+        return [cells.get(name, "") for name in self.names]
 
     def groups(self) -> Iterator[tuple[list[Cells], list[int]]]:
         """Yield many rows at a time, with the numbers of their first lines.
@@ -148,15 +173,32 @@ class Table:
         if rows:
             yield rows, numbers
 
+    def _noting_lines(self) -> Iterator[str]:
+        for line in self._text:
+            self._last_line = line
+            yield line
+
+    def _unguarded(self, cells: Sequence[str]) -> list[str]:
+        texts = list(map(unguarded, cells))
+        if texts != cells:
+            self._unguarded_count += sum(map(ne, texts, cells, strict=True))
+        return texts
+
     def _decoded(self, lines: Iterable[bytes], fix: str) -> Iterator[str]:
         number = 0
         line = b""
+        has_two_returns = False
         try:
             for line in lines:
                 number += 1
                 self._read_bytes += len(line)
-                # On Windows, Python's `csv` can end a line with two carriage returns.
-                yield line[:-3].decode() + "\n" if line.endswith(b"\r\r\n") else line.decode()
+                text = line.decode()
+                if "'" in text:
+                    self._has_apostrophe = True
+                # On Windows, Python's `csv` can end each line with two carriage returns.
+                if number == 1:
+                    has_two_returns = text.endswith("\r\r\n")
+                yield text[:-3] + "\n" if has_two_returns and text.endswith("\r\r\n") else text
         except UnicodeDecodeError:
             decode_line(line, f"line {number}", fix=fix)  # This raises NotText with the reason.
 

@@ -14,7 +14,7 @@ import msgspec
 
 from raftlog.base.text import exact_json
 from raftlog.base.text.display import iso_time
-from raftlog.clients.records.text.csv_output import cell
+from raftlog.base.text.formulas import guarded
 from raftlog.clients.records.text.field_paths import MISSING, field_of
 from raftlog.clients.records.text.record_types import Consumed
 from raftlog.clients.records.text.rejects import csv_line
@@ -131,7 +131,9 @@ def numeric(rows: Sequence[Cells], columns: Sequence[str]) -> set[str]:
 
 
 def csv_header(columns: Sequence[str]) -> bytes:
-    return csv_line(["_partition", "_offset", "_timestamp", "_key", *map(cell, columns), "_value"])
+    return csv_line(
+        ["_partition", "_offset", "_timestamp", "_key", *map(guarded, columns), "_value"]
+    )
 
 
 def csv_fields(record: Consumed, columns: Sequence[str]) -> bytes:
@@ -156,6 +158,6 @@ def csv_fields(record: Consumed, columns: Sequence[str]) -> bytes:
             str(record.partition),
             str(record.offset),
             when,
-            *(cell(cut(text)) for text in (key, *texts)),
+            *(guarded(cut(text)) for text in (key, *texts)),
         ]
     )

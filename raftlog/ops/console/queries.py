@@ -111,6 +111,7 @@ class Result(msgspec.Struct):
     rows: list[list[str | None]] = []
     is_cut: bool = False
     csv: bytes = b""
+    guarded_count: int = 0  # The cells of `csv` that have got an apostrophe before a formula.
     warnings: list[str] = []
     problem: str | None = None
     status: int = 400  # The HTTP status of the problem.

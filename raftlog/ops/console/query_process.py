@@ -9,6 +9,7 @@ from __future__ import annotations
 import faulthandler
 import os
 import sys
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -19,10 +20,11 @@ from raftlog.base.errors import RaftlogError
 from raftlog.base.system.processes import lower_own_priority
 from raftlog.base.system.signals import listen_for_stop
 from raftlog.base.text.display import size_text
+from raftlog.base.text.formulas import guarded
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.connection.errors import ClientError, NotAuthorized
 from raftlog.clients.records.schemas.registry_access import open_registry
-from raftlog.clients.records.text.csv_output import cell
+from raftlog.clients.records.text.csv_output import CellGuard
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.formats.types import is_one_of
 from raftlog.pipelines.tables.rows import texts_of
@@ -34,6 +36,8 @@ from .queries import Job, Result, ResultColumn, too_large
 
 if TYPE_CHECKING:
     from raftlog.clients.records.schemas.registry import SchemaRegistry
+
+type Guard = Callable[[str], str]
 
 # These bound what the console has to hold and to render.
 COLUMNS_MAX: Final = 500
@@ -76,7 +80,9 @@ def result_of(job: Job) -> Result:
             confined_bytes=job.limits.memory_bytes // 2,
         ) as rows:
             if job.as_csv:
-                result = Result(csv=csv_of(rows, job.limits.csv_bytes))
+                guard = CellGuard()
+                content = csv_of(rows, job.limits.csv_bytes, guard)
+                result = Result(csv=content, guarded_count=guard.count)
             else:
                 result = first_rows(rows, job.limits.rows)
     result.warnings = [cut(warning, TEXT_CHARS_MAX) for warning in warnings[:WARNINGS_MAX]]
@@ -111,11 +117,12 @@ def first_rows(reader: pa.RecordBatchReader, rows_max: int) -> Result:
     return result
 
 
-def csv_of(reader: pa.RecordBatchReader, size_bytes_max: int) -> bytes:
+def csv_of(reader: pa.RecordBatchReader, size_bytes_max: int, guard: Guard = guarded) -> bytes:
     """Return all rows as CSV. Raises ClientError, because a file can't show that it is cut."""
-    content = bytearray(f"{','.join(map(quoted, reader.schema.names))}\r\n".encode())
+    names = [quoted(guard(name)) for name in reader.schema.names]
+    content = bytearray(f"{','.join(names)}\r\n".encode())
     for batch in reader:
-        for row in zip(*map(csv_cells, batch.columns), strict=True):
+        for row in zip(*(csv_cells(column, guard) for column in batch.columns), strict=True):
             line = ",".join(row) or '""'  # Many programs would skip an empty line.
             content += f"{line}\r\n".encode(errors="backslashreplace")
             if len(content) > size_bytes_max:
@@ -126,14 +133,15 @@ def csv_of(reader: pa.RecordBatchReader, size_bytes_max: int) -> bytes:
     return marked(bytes(content))
 
 
-def csv_cells(column: pa.Array) -> list[str]:
+def csv_cells(column: pa.Array, guard: Guard) -> list[str]:
     """Quote all but numbers, so that "007" differs from 7, and an empty string from null."""
-    written = str if is_one_of(column.type, NUMBERS) else quoted
-    return ["" if text is None else written(text) for text in texts_of(column)]
+    if is_one_of(column.type, NUMBERS):
+        return [text or "" for text in texts_of(column)]
+    return ["" if text is None else quoted(guard(text)) for text in texts_of(column)]
 
 
 def quoted(text: str) -> str:
-    return '"' + cell(text).replace('"', '""') + '"'
+    return '"' + text.replace('"', '""') + '"'
 
 
 def main() -> None:

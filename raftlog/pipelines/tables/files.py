@@ -16,8 +16,9 @@ from typing import Any, BinaryIO, Final
 import pyarrow as pa
 from pyarrow import types
 
+from raftlog.base.text.formulas import MAY_NEED_GUARD
 from raftlog.clients.connection.errors import ClientError, InvalidArgument, file_errors
-from raftlog.clients.records.text.csv_output import MAY_BE_FORMULA, CellGuard
+from raftlog.clients.records.text.csv_output import CellGuard
 
 from .formats.types import is_one_of
 from .intervals import with_durations
@@ -149,9 +150,10 @@ def _guarded(column: pa.Array, guard: CellGuard) -> pa.Array:
     """Return a column without formulas. Only the few texts that may be one go through Python."""
     import pyarrow.compute as pc
 
-    if guard.is_exact or not types.is_string(column.type):
+    if not types.is_string(column.type):
         return column
-    is_suspect = pc.match_substring_regex(column, MAY_BE_FORMULA).fill_null(False)
+    pattern = "'" if guard.is_exact else MAY_NEED_GUARD
+    is_suspect = pc.match_substring_regex(column, pattern).fill_null(False)
     texts = [guard(text) for text in column.filter(is_suspect).to_pylist()]
     return (
         pc.replace_with_mask(column, is_suspect, pa.array(texts, pa.string())) if texts else column

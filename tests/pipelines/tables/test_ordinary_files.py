@@ -20,8 +20,9 @@ import pytest
 
 from raftlog import Admin, ClientError, RecordFile
 from raftlog.base.system.clocks import wall_ms
+from raftlog.base.text.formulas import guarded
 from raftlog.base.text.times import event_time_ms
-from raftlog.clients.records.text.csv_output import CellGuard, cell
+from raftlog.clients.records.text.csv_output import CellGuard
 from raftlog.clients.records.text.input import uncut
 from raftlog.pipelines.tables.files import write_csv
 from raftlog.testing import Cluster
@@ -269,12 +270,12 @@ def test_a_time_that_the_topic_refuses_is_found_first(
 
 
 def test_a_table_gets_the_same_apostrophes_as_a_cell() -> None:
-    texts = list(map("".join, product('a1-=; \t\n"\u00a0', repeat=4)))
+    texts = list(map("".join, product("a1-=; \t\n\"'\u00a0", repeat=4)))
     batch = pa.record_batch({"=name": texts})
     file = io.BytesIO()
     write_csv(file, batch.schema, [batch], CellGuard())
     rows = csv.reader(io.StringIO(file.getvalue().decode(), newline=""))
-    assert [text for (text,) in rows] == list(map(cell, ["=name", *texts]))
+    assert [text for (text,) in rows] == list(map(guarded, ["=name", *texts]))
 
 
 def test_exports_keep_text_as_text(send: Sending) -> None:

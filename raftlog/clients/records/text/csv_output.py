@@ -1,58 +1,53 @@
-"""Records as CSV, and the rule of all CSV exports: a user's text must not become a formula."""
+"""Records as CSV, and the count of the cells that an export guards against formulas."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
 from raftlog.base.text.display import counted, iso_time
+from raftlog.base.text.formulas import guarded, unguarded
 
 from .output_formats import headers_text
 from .record_types import Consumed
 from .rejects import csv_line
 
 CSV_HEADER: Final = csv_line(("partition", "offset", "timestamp", "key", "value", "headers"))
-# The start of a cell that a spreadsheet would run as a formula. In some locales, spreadsheets begin
-# a new cell after a semicolon or a tab, and a new row after a line break, even within quotes.
-FORMULA: Final = re.compile(
-    r'(?:^|[;\t\r\n])(?=[^\S\t\r\n]*+"*+[^\S\t\r\n'
-    r"]*+(?:[=+@]|-(?![0-9][0-9.,]*+(?:[eE][+-]?[0-9]++)?(?:[;\t\r\n]|\Z))))"
-)
-# Finds all texts that `cell` changes, and a few others. Arrow's engine can run it on whole columns.
-MAY_BE_FORMULA: Final = r"^[\t\r]|(^|[;\t\r\n])[^0-9A-Za-z]*[=+@-]"
-
-
-def cell(text: str) -> str:
-    """Return the text, with an apostrophe before each part that could be run as a formula."""
-    guarded = FORMULA.sub(r"\g<0>'", text)
-    return f"'{guarded}" if text.startswith(("\t", "\r")) else guarded
 
 
 @dataclass
 class CellGuard:
-    """Applies `cell` to the texts of one export, unless it `is_exact`, and counts the changes."""
+    """Guards the texts of one export against formulas, unless it `is_exact`.
+
+    It counts the changed cells. If it is exact, it counts those that a reader would change.
+    """
 
     is_exact: bool = False
     count: int = 0
 
     def __call__(self, text: str) -> str:
-        guarded = text if self.is_exact else cell(text)
-        self.count += len(guarded) != len(text)
-        return guarded
+        changed = unguarded(text) if self.is_exact else guarded(text)
+        self.count += len(changed) != len(text)
+        return text if self.is_exact else changed
 
     def report(self, note: Callable[[str], None]) -> None:
-        """Say how many cells were changed since the last report, if any."""
-        if self.count:
+        """Say how many cells were counted since the last report, if any."""
+        cells = counted(self.count, "cell")
+        if self.count and self.is_exact:
             note(
-                f"put an apostrophe into {counted(self.count, 'cell')} that a spreadsheet would "
-                "run as a formula; --exact-text leaves it out"
+                f"raftlog would read {cells} without the apostrophe before a formula; "
+                "to read this file back unchanged, leave out --exact-text"
+            )
+        elif self.count:
+            note(
+                f"put an apostrophe into {cells} that a spreadsheet would run as a formula; "
+                "raftlog removes it when it reads the file, and --exact-text leaves it out"
             )
         self.count = 0
 
 
-def csv_record(record: Consumed, guard: Callable[[str], str] = cell) -> bytes:
+def csv_record(record: Consumed, guard: Callable[[str], str] = guarded) -> bytes:
     when = "" if record.timestamp_ms is None else iso_time(record.timestamp_ms)
     texts = (record.key or b"", record.value or b"", headers_text(record.headers))
     return csv_line(

@@ -357,9 +357,8 @@ def records_of_csv(
         """Each row has its cells, the number of its first line, and its JSON."""
         for fields, number, value in rows:
             row_key = key if key_column is None else fields[key_column].encode()
-            line = (
-                b"" if rejects is None else line_of([fields.get(name, "") for name in table.names])
-            )
+            # With `rejects`, the rows come one by one, so this is the table's latest row.
+            line = b"" if rejects is None else line_of(table.written_row)
             if key_column is not None and not fields[key_column].strip():
                 problem = ClientError(
                     f"line {number}: the column {key_column!r} is empty, so the record has no "
@@ -396,7 +395,7 @@ def records_of_csv(
             lines, options, note=note, fix=_encoding_fix(options.spell), refuse=refuse
         )
         if rejects is not None:
-            rejects.begin(line_of(table.names))
+            rejects.begin(line_of(table.written_names))
         if key_column is not None and key_column not in table.names and table.names:
             raise ClientError(
                 f"there is no column {key_column!r}; the columns are {', '.join(table.names)}"

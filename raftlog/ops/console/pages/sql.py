@@ -42,8 +42,10 @@ async def sql(request: Request) -> Response:
     took_s = time.monotonic() - started_s
     # A file can't show warnings, so the user must have seen them on a page.
     if result and result.csv and (not result.warnings or "anyway" in request.query_params):
-        name = "result-with-warnings.csv" if result.warnings else "result.csv"
-        headers = {"Content-Disposition": f'attachment; filename="{name}"'}
+        name = "result-with-warnings" if result.warnings else "result"
+        if result.guarded_count:
+            name += f"-{result.guarded_count}-guarded"
+        headers = {"Content-Disposition": f'attachment; filename="{name}.csv"'}
         return Response(result.csv, media_type="text/csv", headers=headers)
 
     topics: list[str] = []

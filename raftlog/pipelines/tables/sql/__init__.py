@@ -15,6 +15,7 @@ tree.py         edits DuckDB's syntax trees
 files.py        the names and calls with which a query refers to local files
 csv.py          reads the CSV files of a query
 csv_types.py    gives the types of such a file to `produce --types auto`
+guarded_cells.py  removes the guards against formulas where DuckDB parses a file
 json.py         reads JSON files, and the JSON columns of Parquet files
 nested.py       finds and converts the fields within JSON columns
 ambiguity.py    finds the dates and numbers in files that have two meanings

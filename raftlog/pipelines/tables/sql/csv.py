@@ -52,6 +52,7 @@ from .files import (
     filename_option,
     struct_of,
 )
+from .guarded_cells import without_guards
 from .nested import with_replaced
 from .text import quoted_name, quoted_string
 
@@ -253,7 +254,7 @@ def _view_without_copy(
     uses: TableUses,
     warn: Callable[[str], None],
 ) -> Iterator[FileView]:
-    """Yield a view if the dates or the codes of a file that DuckDB parses need one."""
+    """Yield a view if the dates, codes or guards in a file that DuckDB parses need one."""
     start = f"from read_csv({quoted_string(file.name)}{file.reader_options}"
     if file.is_for_duckdb:
         start = file.query[:-1]
@@ -262,8 +263,8 @@ def _view_without_copy(
     codes = {}
     if TYPE_OPTIONS.isdisjoint(file.options):
         codes = _codes_among_booleans(database, partial(_with_types, start, {}))
-        if codes and file.is_for_duckdb and "filename" not in file.options:
-            start += filename_option(database.sql(f"{start})").columns, words)
+    if file.is_for_duckdb and "filename" not in file.options:
+        start += filename_option(database.sql(f"{start})").columns, words)
     with_types = partial(_with_types, start, codes)
     query, doubts = dates_of(database, file, with_types({}), with_types, words, uses)
     if file.is_for_duckdb:
@@ -271,12 +272,13 @@ def _view_without_copy(
             is_used = uses.has_unnamed or name_in_query(doubt.place) in words
             if doubt.is_refusal or (is_used and "all_varchar" not in file.options):
                 warn(doubt.problem)
-        if codes:
-            query = with_types({})
-            yield FileView(file.text, schema, file.alias, database.sql(query).columns, {}, query)
-    elif doubts or file.function or query != f"{start})":
+        query = with_types({})
+        doubts = []
+    plain = query if "ordinality" in file.options else without_guards(database, query, file, warn)
+    needs_view = codes if file.is_for_duckdb else doubts or file.function or query != f"{start})"
+    if needs_view or plain != query:
         yield FileView(
-            file.text, schema, file.alias, database.sql(query).columns, {}, query, doubts
+            file.text, schema, file.alias, database.sql(plain).columns, {}, plain, doubts
         )
 
 
