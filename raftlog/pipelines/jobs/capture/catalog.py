@@ -116,7 +116,7 @@ SELECT root, c.oid, nspname, relname, format('%%I.%%I', nspname, relname) AS quo
     (
         SELECT coalesce(
             to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', datcollate::text
-        )
+        ) || coalesce(' with the rules ' || (to_jsonb(d) ->> 'daticurules'), '')
         FROM pg_database d WHERE datname = current_database()
     ) AS default_locale,
     CASE WHEN relkind = 'r' AND indexrelid IS NULL THEN (

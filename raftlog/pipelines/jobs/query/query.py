@@ -144,7 +144,9 @@ class Query:
         self.notes: dict[str, None] = {}
         self._warn_once = cache(warn)
         self._way_to_numbers: str | None = None  # Set if it has compared its tables' as text.
-        self._captured = Captured({}, self._note, after_edit=options.after_edit)
+        self._captured = Captured(
+            {}, self._note, after_edit=options.after_edit, keeps_order=not options.target
+        )
         self._tokens = [each for each in sql_text.tokens_of(options.text) if each.text != ";"]
         self._names = {token.name.lower() for token in self._tokens}
         self._identifiers = {token.name.lower() for token in self._tokens if not token.is_string}

@@ -15,6 +15,7 @@ arrow_rows.py  converts changes to Arrow, for Delta, Iceberg, `read` and SQL
 open_decimals.py  chooses the Arrow type of a `numeric` without a fixed scale
 meanings.py    what the columns of a captured table are in PostgreSQL, for SQL
 letter_case.py  the letters whose case DuckDB changes differently from PostgreSQL
+text_order.py  the locales and characters that DuckDB sorts as PostgreSQL does
 latest.py      the table that results from a topic's changes, for `read` and SQL
 captured.py    what the definition of a captured table means for them
 newer_records.py  finds the records that need a later definition

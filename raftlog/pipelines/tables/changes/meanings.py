@@ -20,6 +20,7 @@ from . import kinds
 from .layout import ChangeLayout
 from .letter_case import CaseRule, case_rules_for, has_match
 from .open_decimals import is_open
+from .text_order import MAY_SORT, has_default_order, other_character
 
 OTHER: Final = "other"  # A type that is held as text, and whose rules DuckDB does not have.
 UNSORTABLE: Final = (OTHER, "jsonb", "inet", "cidr", "macaddr")  # DuckDB lacks their order.
@@ -64,6 +65,8 @@ class Meaning(TracedType):
     collation: str = ""
     default_collation: str = ""  # The collation of a column's database.
     is_deterministic: bool = True  # False if a column's collation takes different texts as equal.
+    is_collatable: bool = False  # True if DuckDB's collation sorts it as PostgreSQL does.
+    other_character: str = ""  # A character of its texts that prevents this.
     strings: frozenset[str] = frozenset()  # The literals among which a CASE or the like chooses.
     has_nulls: bool = False
     is_bigint: bool = False  # Unlike that of smaller integers, its sum is a `numeric`.
@@ -97,6 +100,7 @@ def meanings_of(
     computes all rows after a fact has changed.
     """
     changes_case = bool(CHANGING_CASE.search(query))
+    may_sort = bool(MAY_SORT.search(query))
     keys = {each.replace("''", "'") for each in EXTRACTED_KEY.findall(query)}
     defined = {each.field: each for each in definition.columns} if definition else {}
     default_collation = definition.default_collation if definition else ""
@@ -122,6 +126,10 @@ def meanings_of(
         if values.type == pa.string():
             if changes_case:
                 meaning.case_rules = before.case_rules | case_rules_for(source, values)
+            is_plain_text = meaning.name in ("text", "varchar") and not is_array
+            if may_sort and is_plain_text and has_default_order(source, default_collation):
+                meaning.other_character = before.other_character or other_character(values)
+                meaning.is_collatable = not meaning.other_character
             if meaning.name == "jsonb":
                 had_zeros = before.has_trailing_zeros
                 meaning.has_trailing_zeros = had_zeros or has_match(values, TRAILING_ZERO)

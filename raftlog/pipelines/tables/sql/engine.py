@@ -385,7 +385,10 @@ def _prepare(
         scans.warn(warning)
     traced_types = {view.file: view.traced_types for view in views}
     traced_types |= {each.table.topic.name: each.table.traced_types for each in opened}
-    register = partial(_register, database, opened, views, hides_bytes=tables.uses.hides_bytes)
+    captured = Captured(meanings, scans.warn, collated=set())
+    register = partial(
+        _register, database, opened, views, captured, hides_bytes=tables.uses.hides_bytes
+    )
     may_bind = not _reads_pipe(request)
     text = converted_text(
         database,
@@ -393,7 +396,7 @@ def _prepare(
         traced_types,
         register,
         tables.uses,
-        Captured(meanings, scans.warn),
+        captured,
         may_bind=may_bind,
     )
     for view in views:
@@ -407,20 +410,29 @@ def _prepare(
 
 
 def _register(
-    database: Any, topics: Sequence[TopicDataset], views: Sequence[FileView], *, hides_bytes: bool
+    database: Any,
+    topics: Sequence[TopicDataset],
+    views: Sequence[FileView],
+    captured: Captured,
+    *,
+    hides_bytes: bool,
 ) -> dict[str, list[Column]]:
     """Register the tables, and return their columns by their names in lower case."""
     columns = register_views(database, views)
     for dataset in topics:
         table = dataset.table
-        database.register(table.topic.name, _converted(database, dataset, hides_bytes=hides_bytes))
+        collations = captured.collations_of(table.topic.name)
+        rows = _converted(database, dataset, collations, hides_bytes=hides_bytes)
+        database.register(table.topic.name, rows)
         columns[table.topic.name.lower()] = columns_of(table.schema.names, table.traced_types)
     return columns
 
 
-def _converted(database: Any, dataset: TopicDataset, *, hides_bytes: bool) -> Any:
+def _converted(
+    database: Any, dataset: TopicDataset, collations: dict[Place, str], *, hides_bytes: bool
+) -> Any:
     """Convert the columns of numbers in strings that need one type in the whole query."""
-    conversions: dict[Place, str] = {}
+    conversions = dict(collations)
     if hides_bytes and RAW_VALUE in dataset.schema.names:
         conversions[(RAW_VALUE,)] = "null::blob"
     for place, traced in dataset.table.traced_types.items():

@@ -204,7 +204,7 @@ REFUSED = (
     ("due", "select age(due, date '2020-01-01')::text from {t}"),
     ("note", "select note similar to 'a%' from {t}"),
     ("title", "select min(split_part(title::text, ' ', 1)) from {t}"),
-    ("title", "select min(title) from {t}"),
+    ("title", "select greatest(title, 'b') from {t}"),
     ("host", "select id from {t} order by host"),
     ("grades", "select id from {t} order by grades"),
     ("note", "select note::char(3) from {t}"),
@@ -352,6 +352,26 @@ def test_a_view_follows_new_digits_and_labels(pipeline: Pipeline) -> None:
                 return answer(client, f'select n, top from "{target}"')[0] == expected
 
             eventually(is_equal)
+
+
+def test_a_view_sorts_by_a_collation_only_if_that_changes_no_row(pipeline: Pipeline) -> None:
+    pipeline.database.run(SCHEMA)
+    pipeline.capture("t")
+    topic = pipeline.topic("t")
+    signals = Signals(lambda _: None)
+
+    def run_view(text: str) -> None:
+        options = Options(text=text, target=f"{topic}_view", latest_rows=(topic,))
+        with closing(TableClient(pipeline.servers)) as client, ExitStack() as stack:
+            own = stack.enter_context(closing(Query(options, [topic], warn=signals.warn)))
+            output = stack.enter_context(closing(Target(client, options, signals, signals.warn)))
+            lookups = Lookups(client, own, options, signals, stack)
+            View(own, lookups, output, options, signals).step(idle_commit_s=0)
+
+    text = f'select title, count(*) n from "{topic}" group by title order by title'
+    with pytest.raises(ClientError, match="in a continuous query"):
+        run_view(f"{text} limit 1")
+    run_view(text)
 
 
 def test_a_stored_view_keeps_its_keys_until_the_change_is_accepted(pipeline: Pipeline) -> None:

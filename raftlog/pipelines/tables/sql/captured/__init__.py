@@ -8,6 +8,7 @@ itself, and `(ITEM,)` to that of an array's items. It is empty if nothing is kno
 queries.py      follows the columns through a query, with the tracer of ../tracing.py
 expressions.py  finds what each expression does with them
 texts.py        compares and converts the types that are held as text
+collations.py   chooses the columns that are sorted with a collation
 literals.py     spells compared literals as PostgreSQL prints them
 numbers.py      multiplies, divides and casts exact numbers
 quotients.py    the macros that divide numerics

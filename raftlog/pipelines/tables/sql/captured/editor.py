@@ -45,6 +45,8 @@ def derived(meaning: Meaning, values: Sequence[Value] = ()) -> Traced:
         has_nulls=any(each.has_nulls for each in operands),
         has_trailing_zeros=meaning.name == "jsonb"
         and any(each.has_trailing_zeros for each in operands),
+        is_collatable=False,
+        other_character=max((each.other_character for each in operands), default=""),
         case_rules=frozenset(rule for each in operands for rule in each.case_rules),
     )
     if meaning.name == "jsonb":
@@ -69,13 +71,18 @@ def place_of(node: Node) -> object:
 
 
 class Editor:
-    def __init__(self, trees: Trees, *, zone: str, default_collation: str = "") -> None:
+    def __init__(
+        self, trees: Trees, *, zone: str, default_collation: str = "", can_collate: bool = False
+    ) -> None:
+        self.can_collate = can_collate
+        self.collated: set[str] = set()  # The names of the columns that need their collation.
+        self.mixed_texts: list[Sequence[Value]] = []  # See `collations.mix`.
         self.default_collation = default_collation
         self.is_utc = zone.removeprefix("Etc/") in ("UTC", "GMT")
         self.trees = trees
         self.warnings: list[str] = []
         self.refusals: list[str] = []
-        self.only_orders_rows = False  # True within a last ORDER BY that chooses no rows.
+        self.is_order_ignored = False  # True within an ORDER BY that has no effect on the result.
         self.converted: set[str] = set()  # The names of the columns that have got a conversion.
         self.is_edited = False  # Also true if only constants have got one.
         self.settled_places: set[object] = set()  # They need no entry in the list of known uses.

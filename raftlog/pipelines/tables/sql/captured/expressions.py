@@ -23,7 +23,7 @@ from ...query_uses import (
 from ..conversions import EQUAL, OF_WHOLE_LIST, OF_WHOLE_VALUE, PICKING, UNEQUAL
 from ..scopes import Column, Scope, Traced, below, inside, stop_tracing
 from ..tree import expressions_in
-from . import floats, numbers, texts
+from . import collations, floats, numbers, texts
 from .editor import (
     Editor,
     Value,
@@ -283,7 +283,8 @@ class Expressions:
                 editor.settle()
         elif meaning.name == "text" and sizes:
             editor.replace(node, f"left(_0::text, {sizes[0]})", value)
-        return derived(meaning, [value])
+        traced = derived(meaning, [value])
+        return collations.result_of(editor, traced, [value]) if meaning.name == "text" else traced
 
     def _prepare_printing(self, value: Value) -> None:
         own = value.meaning
@@ -307,6 +308,8 @@ class Expressions:
         selected = self._trees.query("select item from (select 1) items(item)")
         item = Value(selected["select_list"][0], columns[0].traced if len(columns) == 1 else {})
         is_ordered = node["comparison_type"] not in EQUALITIES
+        if is_ordered:
+            item = item._replace(traced=collations.ignored(item.traced))
         texts.compare(self._editor, [outer, item], is_ordered=is_ordered)
         numbers.compare_reals(self._editor, [outer, item])
         if item.node["class"] != "COLUMN_REF":
@@ -333,6 +336,10 @@ class Expressions:
             result = self._converted(node, values) or self._computed(node, values)
             result = floats.completed(result, function, values)
             traced = derived(result, values)
+        if collations.PASSING_ON.fullmatch(function):
+            traced = collations.result_of(editor, traced, values)
+        elif TO_TEXT.fullmatch(function):
+            collations.mix(editor, values)
         if function in ("replace", "regexp_replace") and len(values) > 1:
             traced = texts.after_replacing(traced, values[1])
         if function == "count":
@@ -365,7 +372,10 @@ class Expressions:
             self._editor.settle()
         if function == "string_agg" and call.get("distinct"):  # Its key must equal its argument.
             key = texts.as_argument(self._editor, key)
-        order.update(self.sort_keys(order, key.node, key.traced)[0])
+        traced = (
+            collations.ignored(key.traced) if function in ("mode", *PERCENTILES) else key.traced
+        )
+        order.update(self.sort_keys(order, key.node, traced)[0])
         return key
 
     def _picked(self, node: Node, values: list[Value]) -> Traced | None:
@@ -385,7 +395,8 @@ class Expressions:
         if function in ("greatest", "least"):
             traced = self._choice(values)
             meaning = meaning_of(traced)
-            texts.check_text(editor, values, is_ordered=True)
+            compared = [Value(each.node, collations.ignored(each.traced)) for each in values]
+            texts.check_text(editor, compared, is_ordered=True)
             if _sorts_by_key(meaning) or meaning.name == "interval":
                 items = f"[{', '.join(f'_{index}' for index in range(len(values)))}]"
                 key = texts.key_of(meaning).replace("_0", "item", 1)

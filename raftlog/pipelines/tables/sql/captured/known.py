@@ -3,7 +3,7 @@
 A use is SQL with placeholders. `{text}` stands for a value of that type, `{number}` for one of the
 types in FAMILIES, and `{count}` for one of the LITERALS. The first use that fits decides the type
 of the result. tests/pipelines/tables/captured/test_known_uses.py lets PostgreSQL judge each one,
-and the manual prints them. A use may still be refused, as sorting is for text with a collation.
+and the manual prints them. A use may still be refused, as sorting is for some collations.
 
 One rule keeps nested uses right: a result has the limits of its operands. So a value that is held
 differently here meets only its own type in a choice, unless the result's type has those limits too.

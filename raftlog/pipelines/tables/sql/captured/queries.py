@@ -10,13 +10,15 @@ from typing import Any, Final, NamedTuple
 import duckdb
 
 from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.records.schemas.declared_types import Place
 
 from ...changes.meanings import Meaning, Meanings
+from ...changes.text_order import COLLATION
 from ...query_uses import Node, function_of
 from ..scopes import Column, Scope, Untraceable, columns_of, has_unknown, named, stop_tracing
 from ..tracing import Tracer, keeps_duplicates
 from ..tree import Trees, expressions_in
-from . import numbers, quotients, texts
+from . import collations, numbers, quotients, texts
 from .editor import (
     Editor,
     Value,
@@ -47,6 +49,17 @@ class Captured(NamedTuple):
     way_to_convert: str | None = None
     way_to_widen: str | None = None  # The same for the casts that keep the digits of decimals.
     after_edit: str = ""  # What a job that has stored rows needs after its query has changed.
+    # Gets the names of the columns that `register` must collate. None if it can't do that.
+    collated: set[str] | None = None
+    keeps_order: bool = True  # False if the result is stored without the order of its rows.
+
+    def collations_of(self, table: str) -> dict[Place, str]:
+        """Return the conversions that give their collation to the sorted columns of a table."""
+        return {
+            place: f"_0 collate {COLLATION}"
+            for place, meaning in self.meanings.get(table, {}).items()
+            if meaning.is_collatable and place[0] in (self.collated or ())
+        }
 
 
 def with_meanings(
@@ -69,6 +82,8 @@ def with_meanings(
         unlisted = unlisted_uses(database, text, captured.meanings, tables, editor)
     except RecursionError:
         raise InvalidArgument("the query is nested too deeply") from None
+    if captured.collated is not None:
+        captured.collated.update(editor.collated)
     if captured.way_to_convert:
         converted = text
     if "raftlog_quotient" in converted:
@@ -111,8 +126,13 @@ def _traced(
         for name, table in tables.items():
             kept = {at: each for at, each in meanings.get(name, {}).items() if at[0] not in lost}
             columns[name] = columns_of([each.name for each in table], kept)
-        editor = Editor(Trees(database), zone=zone, default_collation=collation)
-        tracer = _Tracer(database, editor, keeps_digits=not captured.way_to_widen)
+        editor = Editor(
+            Trees(database),
+            zone=zone,
+            default_collation=collation,
+            can_collate=captured.collated is not None,
+        )
+        tracer = _Tracer(database, editor, captured)
         query = editor.trees.query(text)
         try:
             tracer.query(query, Scope(columns))
@@ -123,6 +143,7 @@ def _traced(
             lost = special
             editor.converted.clear()
             editor.is_edited = False
+        collations.check_mixed(editor)
         if lost & special:
             is_summary = query.get("from_table", {}).get("show_type") == "SUMMARY"
             problems = editor.warnings if is_summary else editor.refusals  # PostgreSQL has none.
@@ -159,10 +180,11 @@ def _is_cast_of(column: Column, name: str) -> bool:
 
 
 class _Tracer(Tracer):
-    def __init__(self, database: Any, editor: Editor, *, keeps_digits: bool) -> None:
+    def __init__(self, database: Any, editor: Editor, captured: Captured) -> None:
         super().__init__(database, editor.trees, may_bind=False)
         self._editor = editor
-        self._keeps_digits = keeps_digits
+        self._keeps_digits = not captured.way_to_widen
+        self._keeps_order = captured.keeps_order
         self._conversions = Expressions(editor, self.query)
         self._queries: list[Node] = []  # The query that is being edited, after those around it.
 
@@ -189,9 +211,9 @@ class _Tracer(Tracer):
     def _keys(self, order: Node, selected: list[Column], scope: Scope) -> list[Node]:
         outermost, *inner = self._queries
         is_plain = all("orders" in each for each in outermost["modifiers"])
-        self._editor.only_orders_rows = is_plain and not inner
+        self._editor.is_order_ignored = is_plain and not inner and not self._keeps_order
         keys = self._own_keys(order, selected, scope)
-        self._editor.only_orders_rows = False
+        self._editor.is_order_ignored = False
         return keys
 
     def _own_keys(self, order: Node, selected: list[Column], scope: Scope) -> list[Node]:
@@ -254,13 +276,19 @@ class _Tracer(Tracer):
         return columns
 
     def _recursive(self, columns: list[Column]) -> list[Column]:
-        """A numeric can need more digits in each round, so it must not be cut to its first size."""
+        """A numeric can need more digits in each round, so it must not be cut to its first size.
+
+        Text can get other characters in each round.
+        """
         return [
-            Column(each.name) if any(one.is_padded for one in meanings_in([each.traced])) else each
+            Column(each.name)
+            if any(one.is_padded for one in meanings_in([each.traced]))
+            else each._replace(traced=collations.ignored(each.traced))
             for each in columns
         ]
 
     def _needs_conversion(self, keys: Sequence[Column]) -> bool:
+        collations.mix(self._editor, [Value({}, each.traced) for each in keys])
         return texts.needs_keys([meaning_of(each.traced) for each in keys])
 
     def _optional(self, columns: list[Column]) -> list[Column]:

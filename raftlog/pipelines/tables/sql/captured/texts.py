@@ -13,7 +13,7 @@ from ...changes.meanings import TRAILING_ZERO, UNSORTABLE, Meaning
 from ...query_uses import Node, constant_of
 from ..scopes import Traced
 from ..text import quoted_string
-from . import literals
+from . import collations, literals
 from .editor import Editor, Value, derived, meaning_of, meanings_in
 
 TIMES: Final = ("time", "timetz", "interval")
@@ -88,6 +88,7 @@ def collation_as_text(editor: Editor, meaning: Meaning) -> str:
 
 def with_collation_of_choice(editor: Editor, traced: Traced, choices: Sequence[Value]) -> Traced:
     """Add the collation to the result of a CASE, a UNION or the like."""
+    traced = collations.result_of(editor, traced, choices)
     collation = max(each.meaning.collation for each in choices)
     strings: set[str] = set()
     if editor.default_collation and not meaning_of(traced).name:
@@ -113,6 +114,7 @@ def compare(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> Non
     """Edit the operands of a comparison."""
     meanings = [each.meaning for each in values]
     check_text(editor, values, is_ordered=is_ordered)
+    collations.mix(editor, values)
     names = {each.name for each in meanings}
     literals.respell(editor, values)
     has_zeros = "jsonb" in names and any(map(_has_trailing_zeros, values))
@@ -196,7 +198,6 @@ def check_text(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> 
     """Refuse the compared values that have no conversion."""
     for value in values:
         names = {each.name for each in meanings_in([value.traced]) if each.is_text}
-        collation = max((each.collation for each in meanings_in([value.traced])), default="")
         if not is_ordered:
             names -= {"enum", *UNSORTABLE}
         if names and () not in value.traced:
@@ -205,12 +206,10 @@ def check_text(editor: Editor, values: Sequence[Value], *, is_ordered: bool) -> 
             key = editor.trees.text_of(value.node)
             advice = f"use `->>` for strings, and for numbers `{key}::numeric(38,12)`"
             editor.refuse([value], f"JSON sorts as text; {advice}")
-        elif is_ordered and collation:
-            problem = f"text sorts by code points, and not by the collation {collation}"
-            report = editor.warn if editor.only_orders_rows else editor.refuse
-            report([value], f'{problem}; with `collate "C"`, PostgreSQL does the same')
         elif is_ordered and value.meaning.new_labels:
             editor.warn([value], "a new label sorts last until the capture has published its place")
+    if is_ordered:
+        collations.sort(editor, values)
 
 
 def lacks_padding(own: Meaning, value: Value) -> bool:
