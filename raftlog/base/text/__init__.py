@@ -10,6 +10,7 @@ item_groups.py     iterators that also give their items in groups, such as block
 file_kinds.py      recognises files that are not text, such as archives and spreadsheets
 tables.py          reads the rows of a CSV file
 table_layout.py    detects the separator and the header line of a CSV file
+formulas.py        keeps text in a CSV file from becoming a formula, and undoes that
 decimal_marks.py   reads the numbers of a CSV file, also with decimal commas
 json_documents.py  splits a JSON file into its documents
 exact_json.py      JSON that keeps the digits of its numbers
@@ -32,6 +33,8 @@ resemblance.py     finds the topics or tables that a misspelt pattern was meant 
 spelling.py        how a message names an argument: `--key-field` or `key_field`
 shell.py           commands that are printed for copying into a shell
 pasting.py         statements in messages, which stand on their own lines
-passwords.py       hides the passwords of URLs in messages
+passwords.py       hides secrets in messages
+secret_names.py    finds the values after names such as `password`
+stored_errors.py   the text of an exception that others may read
 log_lines.py       escapes the text of clients in log lines
 """

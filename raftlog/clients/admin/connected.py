@@ -11,6 +11,7 @@ from types import FunctionType
 from typing import Final, Self
 from weakref import WeakValueDictionary
 
+from raftlog.base.text.passwords import remember_secrets
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.default_cluster import (
     cluster_of_call,
@@ -102,7 +103,7 @@ class Connected:
         )
         # Read the properties now, so that a bad file fails here and not in the first method.
         try:
-            _ = session.properties
+            remember_secrets(session.properties)
         except ClientError as error:
             raise InvalidArgument(str(error)) from None
         self._use(session)

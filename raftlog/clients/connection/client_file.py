@@ -7,9 +7,9 @@ import stat
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from raftlog.base.text.jaas import parse_jaas
+from raftlog.base.text.passwords import remember_secrets
 
 from .errors import BadClientFile, ClientError
 from .profiles import read_profiles
@@ -18,7 +18,6 @@ from .properties import SERVERS, read_client_properties
 if TYPE_CHECKING:
     from .login import ClientLogin
 
-SECRET_ENDINGS: Final = ("password", "secret", ".token")
 
 type Stamp = tuple[int, ...] | None
 
@@ -36,7 +35,6 @@ class ClientFile:
     """
 
     def __init__(self, path: Path, *, profile: str | None, servers: str) -> None:
-        self.secrets: frozenset[str] = frozenset()  # From all versions that were read.
         self._path = path
         self._profile = profile
         self._servers = servers
@@ -46,7 +44,7 @@ class ClientFile:
         """Read the file. Raises BadClientFile."""
         self._follow_profile()
         found = read_client_properties(self._path)
-        self.secrets |= _secrets_in(found)
+        remember_secrets(found)
         return found
 
     def login(self) -> ClientLogin:
@@ -109,10 +107,3 @@ def _stamp_of(path: Path | str) -> Stamp:
         if stat.S_ISREG(found.st_mode):
             return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
     return None
-
-
-def _secrets_in(properties: Mapping[str, str]) -> set[str]:
-    values = {**properties, **(parse_jaas(properties.get("sasl.jaas.config", "")) or {})}
-    secrets = {value for name, value in values.items() if name.lower().endswith(SECRET_ENDINGS)}
-    logins = (value for name, value in values.items() if name.endswith("user.info"))
-    return secrets | {login.partition(":")[2] for login in logins}

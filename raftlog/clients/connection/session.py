@@ -107,11 +107,6 @@ class Session:
         """
         return self._inline_login if self._file is None else self._file.login()
 
-    @property
-    def secrets(self) -> frozenset[str]:
-        """The passwords that this session has read from its file so far."""
-        return frozenset() if self._file is None else self._file.secrets
-
     @cached_property
     def _file(self) -> ClientFile | None:
         if self.config is None:

@@ -6,7 +6,6 @@ import asyncio
 import inspect
 import math
 import socket
-import traceback
 from collections import deque
 from collections.abc import Awaitable, Callable, Container, Iterator
 from contextlib import ExitStack, closing, nullcontext, suppress
@@ -16,9 +15,9 @@ from functools import partial
 from typing import Any, Final
 
 from raftlog.base.lateness import GROWING_S
-from raftlog.base.protocol.letter_headers import Failure
+from raftlog.base.protocol.letter_headers import EXCEPTION_CHARS_MAX, Failure
 from raftlog.base.system.clocks import monotonic_s
-from raftlog.base.text.passwords import without_secrets
+from raftlog.base.text.stored_errors import stored_error
 from raftlog.clients.admin.holdups import is_unusually_long
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.record import JobRecord
@@ -46,10 +45,10 @@ def failure_of(error: BaseException) -> Failure:
     """Return what a dead letter says about the error of a handler, without secrets."""
     while isinstance(error, BaseExceptionGroup):  # Its own text only counts the errors in it.
         error = error.exceptions[0]
-    text = "".join(traceback.format_exception_only(error)).strip().removeprefix(f"{__name__}.")
-    text = without_secrets(text)
-    # A file name in the message may have surrogates, which are not valid in UTF-8.
-    return Failure(text.encode(errors="replace").decode(), socket.gethostname()).shortened()
+    # A rejection is a decision, and has no place that someone would have to look up.
+    is_rejection = isinstance(error, Reject)
+    text = stored_error(error, has_place=not is_rejection, chars_max=EXCEPTION_CHARS_MAX)
+    return Failure(text.removeprefix(f"{__name__}."), socket.gethostname()).shortened()
 
 
 def _unwrapped(error: BaseException) -> BaseException:

@@ -6,6 +6,7 @@ import logging
 import traceback
 
 from raftlog.base.text.passwords import without_secrets
+from raftlog.base.text.stored_errors import without_secrets_of
 
 
 class Redacted(Exception):
@@ -15,14 +16,17 @@ class Redacted(Exception):
 def public_error(error: BaseException) -> BaseException:
     """Return the error itself, unless it or one of its causes has a secret."""
     text = "".join(traceback.format_exception(error)).rstrip()
-    public = without_secrets(text)
+    public = without_secrets_of(error, text)
     return error if public == text else Redacted(public)
 
 
 def redact_event(event: logging.LogRecord) -> bool:
     """A filter for a logger, so that no handler of the program gets a secret."""
     message = event.getMessage()
-    if (public := without_secrets(message)) != message:
+    arguments = event.args if isinstance(event.args, tuple) else ()
+    quoted = next((each for each in arguments if isinstance(each, BaseException)), None)
+    public = without_secrets(message) if quoted is None else without_secrets_of(quoted, message)
+    if public != message:
         event.msg = public
         event.args = ()
     if event.exc_info and (error := event.exc_info[1]) is not None:

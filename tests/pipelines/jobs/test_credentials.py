@@ -100,7 +100,7 @@ def test_the_last_login_stays_until_there_is_a_better_one(tmp_path: Path) -> Non
     for text in ("", "security.protocol=SAS", "bootstrap.servers=127.0.0.1:2"):
         file.write_text(text)
         assert session.login is login
-    redact = Redaction(Job("lake", "sink", SINK), [session])
+    redact = Redaction(Job("lake", "sink", SINK))
     write(file, "second-secret")
     assert password_of(session) == "second-secret"
     assert redact("first-secret, second-secret") == "***, ***"

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
+import pyarrow as pa
 import pytest
 
 from raftlog.base.protocol.letter_headers import EXCEPTION_CHARS_MAX
@@ -15,7 +17,11 @@ from raftlog.pipelines.job_state.gaps import Gap
 from raftlog.pipelines.job_state.links import Destination, Link
 from raftlog.pipelines.jobs.runtime.job_file import Job, with_variables
 from raftlog.pipelines.jobs.runtime.redaction import Redaction, real_destination
+from raftlog.pipelines.jobs.sink.bad_records.errors_table import commit_bad
+from raftlog.pipelines.jobs.sink.bad_records.rows import ERRORS
 from raftlog.pipelines.jobs.sink.destinations import published
+from raftlog.pipelines.jobs.sink.stores.layout import Layout
+from raftlog.pipelines.jobs.sink.stores.store import State
 from raftlog.pipelines.workers import logger
 from raftlog.pipelines.workers.handlers import failure_of
 
@@ -32,9 +38,10 @@ SECRET = "zq0made0up0here"
         "{'Authorization': 'Basic zq0other=='}",
         "Max retries exceeded with url: /services/T0000/B0000/zq0other0path",
         f"the key {SECRET} is wrong",
+        "Command '['mysqldump', '--password=zq0other']' returned 1",
         "x" * (EXCEPTION_CHARS_MAX - len("OSError: zq0m")) + SECRET,
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_the_error_of_a_handler_is_stored_and_logged_without_secrets(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, text: str
@@ -49,6 +56,14 @@ def test_the_error_of_a_handler_is_stored_and_logged_without_secrets(
     logger.warning("failed: %r", error.__cause__, exc_info=error)
     assert "zq0" not in caplog.text
     assert "KeyError: 'outer'" in caplog.text
+
+
+def test_the_reason_of_a_bad_record_is_stored_without_secrets() -> None:
+    row = {"_partition": 0, "_offset": 0, "_error": f"a trigger has failed: password={SECRET}"}
+    errors = Mock(state=State("id", {}, Layout()))
+    commit_bad(errors, pa.Table.from_pylist([row], ERRORS), "id", {0: 1}, {})
+    _, stored = errors.commit.call_args.args
+    assert stored["_error"].to_pylist() == ["a trigger has failed: password=***"]
 
 
 @pytest.mark.parametrize(

@@ -68,8 +68,9 @@ def test_until_empty_waits_for_retries_and_each_letter_has_its_reason(cluster, a
     drain(cluster, handle, threads=4, value_type=str)
     assert sorted(runs) == [(0, 1), (1, 1), (2, 1), (2, 2), (3, 1)]
     host = socket.gethostname()
+    place = f" (at test_whole_jobs.py:{handle.__code__.co_firstlineno + 5} in handle)"
     assert sorted(failure_in(each.headers) for each in admin.consume("dlq.jobs")) == [
-        ("OSError: attempt 2 ?".ljust(1000, "x"), host),
+        ("OSError: attempt 2 ?".ljust(1000 - len(place), "x") + place, host),
         ("Reject: card 0 expired", host),
         ("Reject: card 1 expired", host),
     ]

@@ -12,12 +12,14 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
+from functools import cache
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
 from raftlog.base.text.display import counted
+from raftlog.base.text.passwords import secret_filter
 from raftlog.clients.connection.errors import ClientError, NotAuthorized
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.job_state.bad_records import BadRecords
@@ -576,13 +578,14 @@ def _bad_records(
 ) -> list[BadRecord]:
     """Return those of a step's records that have a reason. Earlier ones were set aside before."""
     offsets = [offset for _, offset in reasons]
+    without_secrets = cache(secret_filter()) if reasons else str
     found = []
     for raw in batches if reasons else ():
         for row in raw.filter(np.isin(raw["offset"].to_numpy(), offsets)).to_pylist():
             if reason := reasons.get((row["partition"], row["offset"])):
                 headers = [(each["key"], each["value"]) for each in row["headers"]]
                 place = f"{topic}-{row['partition']} at offset {row['offset']}"
-                why = f"{place}: {reason}"
+                why = f"{place}: {without_secrets(reason)}"
                 time_ms = row["timestamp_ms"]
                 found.append(BadRecord(row["key"], row["value"], headers, why, time_ms))
     return found

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -19,13 +18,10 @@ from raftlog.base.text.passwords import (
     without_secrets,
 )
 from raftlog.clients.connection.errors import InvalidArgument
-from raftlog.clients.connection.session import Session
 from raftlog.pipelines.job_state.links import Destination
 
 from .job_file import VARIABLE, Job, with_variables
 
-# A shorter password in a client file is often also a name, which advice needs.
-PASSWORD_CHARS_MIN: Final = 8
 QUERY_CHARS_MAX: Final = 20_000
 QUOTED: Final = re.compile(r"(?<!\w)'.*?'(?!\w)")  # An apostrophe within a word is no quote.
 # The parts of SQL that can hold any text. One that is not closed reaches to the end. Comments can
@@ -41,13 +37,9 @@ SQL_TEXT: Final = re.compile(
 
 
 class Redaction:
-    """Shows the values of a job's variables as `${NAME}`, and the passwords in URLs as `***`.
+    """Shows the values of a job's variables as `${NAME}`, and then applies `without_secrets`."""
 
-    It also hides the passwords in the client files of `sessions`, before and after a rotation.
-    """
-
-    def __init__(self, job: Job, sessions: Sequence[Session] = ()) -> None:
-        self._sessions = sessions
+    def __init__(self, job: Job) -> None:
         self._job = job
         shown: dict[str, str] = {}
         for text in job.texts():
@@ -59,12 +51,10 @@ class Redaction:
         self._names = shown
 
     def __call__(self, text: str) -> str:
-        text = with_names(text, secret_variables() | self._names)
-        passwords = (secret for session in self._sessions for secret in session.secrets)
-        for password in sorted(passwords, key=len, reverse=True):
-            if len(password) >= PASSWORD_CHARS_MIN:
-                text = text.replace(password, HIDDEN)
-        return without_secrets(text)
+        return without_secrets(self._with_names(text))
+
+    def _with_names(self, text: str) -> str:
+        return with_names(text, secret_variables() | self._names)
 
     def in_place(self, text: str, destination: Destination) -> str:
         """Hide the variables of a sink's place, in that place or in the name of one of its tables.
@@ -99,7 +89,8 @@ class Redaction:
         bare = SQL_TEXT.sub(
             lambda found: found["name"] or (" " if found["comment"] else f"'{HIDDEN}'"), text
         )
-        return self(bare).strip()[:QUERY_CHARS_MAX]
+        # Without strings, what follows a name such as `token` is only more SQL.
+        return self._with_names(bare).strip()[:QUERY_CHARS_MAX]
 
 
 def real_destination(reported: Destination, *, job: str, target: str | None) -> Destination:

@@ -19,6 +19,7 @@ from functools import partial
 from typing import Final
 
 from raftlog.base.errors import RaftlogError
+from raftlog.base.text.stored_errors import stored_error
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.connection.session import Session
@@ -148,7 +149,7 @@ class _Instance:
         self._election = election
         self._inbox = inbox
         self._log = log
-        self._redact = Redaction(job, task.sessions)
+        self._redact = Redaction(job)
         self._new_reporter = partial(Reporter, job, brokers, election, log, task, inbox)
         self._reporter = self._new_reporter()
         self._turn = Observed()
@@ -373,7 +374,7 @@ class _Worker(Observed):
             raise ClientError(str(error)) from error
         except BaseException as error:  # A panic of a Rust library is not an Exception.
             self._log(traceback.format_exc())
-            raise ClientError(f"unexpected {type(error).__name__}: {error}") from None
+            raise ClientError(f"unexpected {stored_error(error)}") from None
         finally:
             if time.monotonic() - started_s >= HEALTHY_AFTER_S:
                 self._retries.note_progress()
@@ -400,7 +401,7 @@ class Reporter:
         self._job = job
         self._election = election
         self._log = log
-        self._redact = Redaction(job, task.sessions)
+        self._redact = Redaction(job)
         self._brokers = brokers
         self._dismissals = Dismissals(brokers, job.name)
         self._gaps = GapMemory()

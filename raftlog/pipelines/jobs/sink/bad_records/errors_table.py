@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from raftlog.pipelines.tables.columns import OFFSET, PARTITION
+from raftlog.base.text.passwords import secret_filter
+from raftlog.pipelines.tables.columns import ERROR, OFFSET, PARTITION
 
 from ..stores.layout import Layout
 from ..stores.store import TOPIC_ID, State, Store
@@ -50,7 +51,16 @@ def commit_bad(
         | {n: each for n, each in read_epochs.items() if read_offsets[n] == offsets[n]},
         open_from=_open_from(before, bad, topic_id),
     )
-    errors.commit(state, bad)
+    errors.commit(state, _without_secrets(bad))
+
+
+def _without_secrets(bad: pa.Table) -> pa.Table:
+    """A reason may quote the error of a database or a registry."""
+    if not len(bad):
+        return bad
+    hide = cache(secret_filter())
+    reasons = [reason and hide(reason) for reason in bad[ERROR].to_pylist()]
+    return bad.set_column(bad.column_names.index(ERROR), ERROR, pa.array(reasons, pa.string()))
 
 
 def _open_from(before: State, bad: pa.Table, topic_id: str) -> dict[int, int]:

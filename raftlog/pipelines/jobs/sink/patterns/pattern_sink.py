@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from raftlog.base.codes import Code
 from raftlog.base.text.display import counted, duration_text
+from raftlog.base.text.stored_errors import stored_error
 from raftlog.clients.connection.errors import ClientError, NotFound, Unreachable
 from raftlog.pipelines.job_state.owners import Pipeline
 from raftlog.pipelines.job_state.problems import Cause, Problem
@@ -347,7 +348,7 @@ class PatternSink:
                     self._fail(table, error)
                 except BaseException as error:  # A panic of a Rust library is not an Exception.
                     self._warn(LogOnly(traceback.format_exc()))
-                    unexpected = ClientError(f"unexpected {type(error).__name__}: {error}")
+                    unexpected = ClientError(f"unexpected {stored_error(error)}")
                     self._fail(table, explained(unexpected, failure_of(error).code))
                 table.is_running = False
                 self._finished.put(table)
