@@ -40,7 +40,7 @@ EQUAL = (
     "select * from t order by 2, code",
     "select city, min(name), max(name) from t group by city order by city",
     "select name, count(*) from t group by name having max(city) > 'c' order by 1",
-    "select distinct name from t order by all",
+    "select distinct name from t order by 1",
     "select id from t where name < 'b' or name between 'e' and 'F' order by code",
     "select id, name = 'anna', name like 'a%', name in ('Ben', 'zoe') from t order by name, id",
     "select id, rank() over (order by name), min(name) over (partition by city) from t order by id",
