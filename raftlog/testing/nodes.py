@@ -14,7 +14,7 @@ from raftlog.base.config.loading import load
 from raftlog.base.config.node import Settings
 from raftlog.base.config.types import text_of
 from raftlog.base.environment import Environment, Files
-from raftlog.base.errors import RaftlogError
+from raftlog.base.errors import RaftlogError, StorageError
 from raftlog.base.ids import NodeId
 from raftlog.base.text.lists import join_list
 from raftlog.node.server.node import Node
@@ -126,6 +126,10 @@ class NodeStarter:
             # Otherwise tasks that are writing would log that the disk is out of reach.
             node.logs.abandon()
         crashable.die()
+        if node.controller is not None:
+            # Otherwise it would see its connections close, fence the others, and fail at its disk.
+            with contextlib.suppress(StorageError):
+                node.controller.quorum.abandon()
         await node.kill()
         self._reserve_ports(node_id)
 

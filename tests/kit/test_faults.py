@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterator
 from typing import Any
 
@@ -230,3 +231,23 @@ def test_mistakes_get_a_clear_error(cluster: Cluster) -> None:
         assert str(raised.value) == message
     with pytest.raises(ValueError, match="no node 4: the cluster has 1, 2, 3"):
         cluster.pause(4)
+
+
+def test_a_killed_controller_fences_nobody_and_logs_no_error(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    stop_tasks = Node._stop_tasks
+
+    async def stop_tasks_late(node: Node) -> None:
+        await asyncio.sleep(1)  # On a busy machine, the parts of a killed node end this late.
+        await stop_tasks(node)
+
+    with Cluster(nodes=3) as cluster, monkeypatch.context() as patches:
+        victim = cluster.active_controller()
+        patches.setattr(Node, "_stop_tasks", stop_tasks_late)
+        caplog.clear()
+        cluster.kill(victim)
+        errors = [each for each in caplog.records if each.levelno >= logging.ERROR]
+        fencings = [each for each in caplog.messages if each.startswith("fencing broker")]
+    assert errors == []
+    assert all(f"broker {victim}:" in each for each in fencings)

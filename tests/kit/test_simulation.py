@@ -168,6 +168,12 @@ async def connects(run: Run) -> None:
         await asyncio.sleep(1000)  # The program hides the error.
 
 
+async def polls_with_librdkafka(run: Run) -> None:
+    from confluent_kafka import Consumer
+
+    Consumer({"group.id": "billing"}).poll()
+
+
 def is_not_async(run: Run) -> None: ...
 
 
@@ -177,6 +183,7 @@ def is_not_async(run: Run) -> None: ...
         (sleeps, "asyncio.sleep"),
         (starts_a_thread, "asyncio.to_thread"),
         (connects, "asyncio client"),
+        (polls_with_librdkafka, "use aiokafka"),
         (is_not_async, "async def"),
     ],
 )

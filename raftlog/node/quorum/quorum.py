@@ -348,6 +348,11 @@ class Quorum:
         if not files.exists(path):
             files.replace(path, format_partition_metadata(METADATA_TOPIC_ID))
 
+    def abandon(self) -> None:
+        """Stop voting and leading at once, as in a crash. `close` must still follow."""
+        if self._is_open:
+            self._stop()
+
     async def close(self) -> None:
         """Disconnect and close the files. Open proposals fail with NotController."""
         self._reports.close()

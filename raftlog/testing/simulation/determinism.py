@@ -10,11 +10,12 @@ import contextlib
 import os
 import random
 import socket
+import sys
 import threading
 import time
 import zlib
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Final
 from unittest import mock
 
 try:
@@ -31,6 +32,11 @@ except ModuleNotFoundError as error:
 
 from raftlog.testing.simulation.program_loop import ProgramLoop
 from raftlog.testing.simulation.virtual_time import SIMULATION_EPOCH_MS
+
+LIBRDKAFKA_CLIENTS: Final = frozenset(
+    {"cimpl.Producer", "cimpl.Consumer", "cimpl.ShareConsumer", "cimpl._AdminClientImpl"}
+)
+MONITORING_TOOL: Final = 4  # Python reserves the others for debuggers, coverage and profilers.
 
 Replace = Callable[[Any, str, Callable[..., Any]], None]
 
@@ -59,6 +65,7 @@ def controlled(loop: ProgramLoop, seed: int) -> Iterator[None]:
         _forbid(loop, replace)
         _adapt_aiokafka(replace)
         _adapt_anyio(loop, replace)
+        _forbid_librdkafka(loop, stack)
         yield
 
 
@@ -76,6 +83,33 @@ def _control_clocks(loop: ProgramLoop, stack: contextlib.ExitStack, replace: Rep
     real_ns = time_machine.escape_hatch.time.time_ns
     thread = threading.get_ident()
     traveller.time_ns = lambda: now_ns() if threading.get_ident() == thread else real_ns()  # type: ignore[method-assign]
+
+
+def _forbid_librdkafka(loop: ProgramLoop, stack: contextlib.ExitStack) -> None:
+    """Refuse a client of confluent-kafka when it is created, before it opens a real connection.
+
+    Its classes are written in C, and the program has imported them already. So this watches calls.
+    """
+    thread = threading.get_ident()
+    monitoring = sys.monitoring
+
+    def on_call(_code: object, _offset: int, called: object, _argument: object) -> object:
+        bases = called.__mro__ if isinstance(called, type) else ()
+        if not any(f"{each.__module__}.{each.__name__}" in LIBRDKAFKA_CLIENTS for each in bases):
+            return monitoring.DISABLE  # Each other place in the code costs time only once.
+        if threading.get_ident() == thread:
+            loop.refuse(
+                "the program uses confluent-kafka, whose threads and sockets can't be simulated; "
+                "use aiokafka, or test it on real processes: `raftlog docs own-service`"
+            )
+        return None
+
+    if monitoring.get_tool(MONITORING_TOOL) is None:
+        monitoring.use_tool_id(MONITORING_TOOL, __name__)
+    if monitoring.get_tool(MONITORING_TOOL) == __name__:
+        monitoring.register_callback(MONITORING_TOOL, monitoring.events.CALL, on_call)
+        monitoring.set_events(MONITORING_TOOL, monitoring.events.CALL)
+        stack.callback(monitoring.set_events, MONITORING_TOOL, monitoring.events.NO_EVENTS)
 
 
 def _forbid(loop: ProgramLoop, replace: Replace) -> None:
