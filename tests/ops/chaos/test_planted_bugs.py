@@ -1,6 +1,6 @@
 """The built-in scenario fails each service with a planted bug, and passes each right one.
 
-A run takes a minute and a half, so ten seeds of all services take hours. `-k` chooses some.
+A run takes over a minute, so ten seeds of all services take hours. `-k` chooses some.
 """
 
 from __future__ import annotations

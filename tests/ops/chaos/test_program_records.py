@@ -173,7 +173,7 @@ def test_a_mistake_is_refused_before_the_run(program, says):
 def test_an_option_overrides_the_scenario_file(tmp_path):
     path = tmp_path / "x.toml"
     path.write_text(
-        'title = "t"\nwrites_resume_within_s = 9\nsteps = [{ do = "drop_answers" }]\n'
+        'title = "t"\nwrites_resume_within_s = 9\nsteps = [{ do = "drop_answer" }]\n'
         '[program]\ninput = "a"\noutput = "b"\nin_order = true\n',
         encoding="utf-8",
     )

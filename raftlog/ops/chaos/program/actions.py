@@ -20,7 +20,6 @@ from .instances import Instance
 from .tap import Held
 from .trial import Trial
 
-DROPPED_ANSWERS: Final = 3
 SIZE_CONFIG: Final = "max.message.bytes"
 SPREAD_S: Final = 0.5  # The cluster knows of a new config, or of a closed connection, after this.
 AWAKE_S: Final = 2.0  # The time in which a frozen instance finishes what it was doing.
@@ -109,17 +108,16 @@ class ProgramFaults:
         self._tap.holding = kind
         self.proofs.require(lambda: self._tap.held_count > count, otherwise=otherwise)
 
-    def do_drop_answers(self) -> None:
-        """Store the program's next three writes, but close their connections before the answers."""
+    def do_drop_answer(self) -> None:
+        """Store the program's next write, but close its connection before the answer."""
         self._require(bool(self._traffic.acks - {"0"}), "waits for no answer to a write")
-        self._record(
-            REQUESTS_LANE, "dropped", "dropped the answers to three of the program's writes"
-        )
-        self._tap.answers_to_drop = DROPPED_ANSWERS
+        self._record(REQUESTS_LANE, "dropped", "dropped the answer to a write of the program")
+        self._tap.drops_answer = True
         self.proofs.require(
-            lambda: self._tap.answers_to_drop < DROPPED_ANSWERS,
+            lambda: not self._tap.drops_answer,
             otherwise="the program has sent no write whose answer could be dropped",
         )
+        self._timeline.finish(lane=REQUESTS_LANE, kind="dropped")
 
     def do_refuse_writes(self) -> None:
         """Let the output topic refuse all records as too large, until `repair_program`. Clients do
@@ -158,6 +156,7 @@ class ProgramFaults:
             lambda: all(each.process.returncode for each in killed),
             otherwise="the program had ended before it was killed",
         )
+        self._trial.may_end = True  # It may give up while it waits for what the dead one has left.
         self._trial.restart()
         self._timeline.finish(lane=PROGRAM_LANE)
 
@@ -199,7 +198,7 @@ class ProgramFaults:
     def do_repair_program(self) -> None:
         """End all faults of the program and of its requests."""
         self._tap.holding = None
-        self._tap.answers_to_drop = 0
+        self._tap.drops_answer = False
         if self._is_refusing and (topic := self._trial.program.output) is not None:
             connect(ConfigAdmin, self._brokers).alter_configs("topic", topic, unset=SIZE_CONFIG)
             self._is_refusing = False

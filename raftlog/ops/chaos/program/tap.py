@@ -42,7 +42,7 @@ class Tap:
         self._now_s = now_s
         self.holding: Held | None = None
         self.held_count = 0
-        self.answers_to_drop = 0
+        self.drops_answer = False
         self._crash_count = 0
         self._members: dict[asyncio.StreamReader, str] = {}  # Those of the open connections.
 
@@ -106,8 +106,8 @@ class Tap:
                 _, response = decode_response(api_key, version, frame)
                 self.traffic.note_response(api_key, request, response)
                 is_stored = api_key in (ApiKey.PRODUCE, *COMMITS) and not any(errors_of(response))
-                if is_stored and api_key == ApiKey.PRODUCE and self.answers_to_drop > 0:
-                    self.answers_to_drop -= 1
+                if is_stored and api_key == ApiKey.PRODUCE and self.drops_answer:
+                    self.drops_answer = False
                     self.traffic.drop_times_s.append(self._now_s())
                     return
                 is_commit = is_stored and api_key in COMMITS

@@ -17,6 +17,7 @@ from typing import Final
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.groups import GroupAdmin
+from raftlog.clients.admin.transactions import TransactionAdmin
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
 
@@ -44,8 +45,8 @@ BACKLOG_MIN: Final = 300
 RESTART_PAUSE_S: Final = 1.0
 ENDS_MAX: Final = 3
 SHORT_SESSIONS: Final = (
-    "the run ends the session of a dead or frozen instance at once. In production, such a pause "
-    "also lasts for session.timeout.ms"
+    "the run ends the session and the transaction of a dead instance at once. In production, such "
+    "a pause also lasts until they time out"
 )
 
 
@@ -274,9 +275,12 @@ class Trial:
         return with_last_lines(problem, instance)
 
     def restart(self) -> None:
-        """Start the program in place of one that has ended."""
+        """Start the program in place of one that has ended, without waiting for its timeouts."""
         self._restart_s = None
         self.expire_sessions()
+        for name in self._traffic.transactional_ids:
+            with suppress(ClientError):  # It has no open transaction.
+                connect(TransactionAdmin, self._brokers).abort_transaction(name)
         self.instances.start()
         self._log("started the program again")
 
@@ -302,6 +306,8 @@ class Trial:
         problem = (
             f"the program has not continued within {CONTINUE_TIMEOUT_S:.0f} s after the repair"
         )
+        if self._traffic.transactional_ids:
+            problem += "; `raftlog docs clients` has known causes for transactions that hang"
         return self._with_last_lines(problem)
 
     def _continues(self) -> bool:
