@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import closing, contextmanager
+from functools import partial
 from unittest import mock
 
 import pyarrow as pa
@@ -92,14 +93,15 @@ class Readers(MemoryTopic):
             scanner = Scanner(self, topic, Events())
             first = topic._replace(offsets={0: topic.offsets[0][:first_count]})
             types = choose_types(self, scanner, first, bound, options, warn)
-            source = Source(self, topic, bound, options, warn, types)
+            new_source = partial(Source, self, topic, bound, options, warn, named=set(named))
+            source = new_source(types)
             for raw, _ in scanner.chunks(topic.offsets):
                 while True:
                     try:
                         records, _, reasons = source.decode(raw)
                         break
                     except Widened as widened:
-                        source = Source(self, topic, bound, options, warn, widened.types)
+                        source = new_source(widened.types)
                 rows, failures = bound.run(records)
                 assert reasons | failures == {}
                 encoder = RowRecords(

@@ -294,8 +294,56 @@ def test_a_type_that_a_header_has_named_stays_in_the_header():
     for latest in (False, "rows"):
         assert target.read(latest=latest).column_names[:2] == ["id", "v"]
 
-    target = Readers.of(49, "DE", chunk_rows=1).target("from t", named={"v"})
-    assert target.read()["v"].to_pylist() == ["49", '"DE"']
+
+@pytest.mark.parametrize(
+    "values", [(49, "NA", 50), (10, "12.50"), ("a", 5), (True, "n/a"), (49, "DE"), (1, [2])]
+)
+@pytest.mark.parametrize("text", ["from t", "select v as w from t"])
+def test_a_field_that_earlier_rows_have_named_follows_the_rule(values, text):
+    """0.9.0 named all fields, and a changed query may copy one that it has computed."""
+    topic = Readers.of(*values, chunk_rows=1)
+    target = topic.target(text, named={"v", "w"})
+    assert all(each["headers"][0][1] for each in target.records)
+    assert rows_of(target.read()) == rows_of(topic.sql(text))
+
+
+def test_a_continuous_query_ignores_an_unused_field_without_a_value():
+    topic = Readers({"v": 1}, {"v": "n/a", "user": {"name": None}}, {"v": 3}, chunk_rows=1)
+    assert topic.target("select v + 1 n from t").read()["n"].to_pylist() == [2, None, 4]
+
+
+@pytest.mark.parametrize(
+    ("values", "text"),
+    [
+        ((10**12, "n/a"), "select v as _timestamp, 1 n from t"),
+        (("a", 5), "from t union all by name select 'z' v, _timestamp from t"),
+    ],
+)
+def test_a_stray_value_in_a_field_that_is_cast_sets_no_record_aside(values, text):
+    topic = Readers.of(*values, chunk_rows=1)
+    assert len(topic.target(text).records) == len(topic.sql(text))
+
+
+def test_a_subquery_in_a_filter_changes_no_copied_value():
+    topic = Readers.of(49, "NA", "DE", chunk_rows=1)
+    target = topic.target("select v from t where _offset in (from range(3))")
+    assert sorted(target.read()["v"].to_pylist()) == ["49", "DE", "NA"]
+
+
+@pytest.mark.parametrize(
+    ("values", "text"),
+    [
+        (["NaN", "1.5"], "select v from {}"),
+        (["-Infinity", "6e23"], "select v from {}"),
+        (['[{"a": [0.5, 9007199254740993]}]', "[]", "null"], "select v from {}"),
+        (['"10"', '"n/a"', '"9"'], "select v || '!' from {} order by v"),
+    ],
+)
+def test_a_local_file_has_the_values_of_a_topic(tmp_path, values, text):
+    records = [f'{{"v": {value}}}' for value in values]
+    (file := tmp_path / "t.jsonl").write_text("\n".join(records))
+    topic = Readers(*records)
+    assert str(topic.column(text.format(f"'{file}'"))) == str(topic.column(text.format("t")))
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.pipelines.job_state.positions import Retention
@@ -73,6 +73,7 @@ class Output:
     # The windows whose rows come from records after the position, as after a restore.
     windows_ahead: Collection[int] = ()
     retention = Retention()  # The source's retention at the last start.
+    named: Set[str] = frozenset()  # The fields in the header of the newest rows, at the last start.
     has_own_times = False  # True if the query computes the timestamps of its rows.
 
     def start(self, source: Topic, fingerprint: str) -> Position | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
 from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING
@@ -57,7 +57,7 @@ class Widened(Exception):
 class Source:
     """Decodes the records of a topic into the columns that a query uses, and binds the query.
 
-    All methods raise ClientError.
+    `named` is that of the `Output`. All methods raise ClientError.
     """
 
     def __init__(
@@ -68,6 +68,7 @@ class Source:
         options: Options,
         warn: Callable[[str], None],
         types: str,
+        named: Set[str] = frozenset(),
     ) -> None:
         self._client = client
         self._topic = topic
@@ -95,7 +96,7 @@ class Source:
         self._numbers = self._text_numbers()
         query.bind(self.schema, self._numbers)
         fields = self.types.fields
-        self._uses = Uses(query, self.schema)
+        self._uses = Uses(query, self.schema, named)
         self._skips = self._uses.skips(fields)
         self._open_table()
         self.chunk_limits = self._table.rows_max, self._table.part_bytes

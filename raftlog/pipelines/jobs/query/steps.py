@@ -258,7 +258,8 @@ class ContinuousQuery:
             self._losses.first_ends = {n: kept.stop for n, kept in topic.offsets.items()}
         self._check_definition(topic)
         types = self._wider_types or position.facts.types
-        source = self._source = Source(client, topic, query, options, signals.warn, types)
+        named = self._output.named
+        source = self._source = Source(client, topic, query, options, signals.warn, types, named)
         position = self._output.prepare(
             topic, position, is_text=source.is_text, guessed=source.guessed
         )

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from raftlog.clients.connection.errors import InvalidArgument
-from raftlog.pipelines.tables.query_uses import Node, select_lists
+from raftlog.pipelines.tables.query_uses import Node, nodes_in, select_lists
 from raftlog.pipelines.tables.sql.tree import expressions_in
 
 type Nodes = Sequence[Node]
@@ -23,6 +23,10 @@ CLOCK_KEYWORDS: Final = frozenset(
 
 def has_star(nodes: Nodes) -> bool:
     return any(node.get("class") == "STAR" for node in nodes)
+
+
+def has_union(nodes: Nodes) -> bool:
+    return any(node.get("type") == "SET_OPERATION_NODE" for node in nodes)
 
 
 def selected_names(nodes: Nodes) -> set[str]:
@@ -73,16 +77,14 @@ def renamed_columns(nodes: Nodes) -> list[tuple[str, str | None]]:
 def used_names(nodes: Nodes) -> set[str]:
     """Return the columns and fields whose types may matter, in lower case.
 
-    Those that a query only selects are left out, unless it compares or combines whole rows.
+    Those that a query only selects are left out, unless it does so in a subquery.
     """
-    combines_rows = any(
-        node.get("type") == "SET_OPERATION_NODE" or node.get("class") == "SUBQUERY"
-        for node in nodes
-    )
     selected = {id(each) for node in nodes for each in node.get("select_list") or ()}
+    subqueries = [node for node in nodes if node.get("class") == "SUBQUERY"]
+    selected -= set(map(id, nodes_in(subqueries)))
     names = set()
     for node in nodes:
-        if node.get("class") == "COLUMN_REF" and (combines_rows or id(node) not in selected):
+        if node.get("class") == "COLUMN_REF" and id(node) not in selected:
             names.add(node["column_names"][-1].lower())
         names.update(map(str.lower, node.get("using_columns") or ()))
         names.update(filter(None, [_receiver_of(node)]))

@@ -132,7 +132,9 @@ class Target(Output):
         self.is_partial = stored is not None and stored.facts.is_partial
         self.is_in_long_step = False
         self._is_new = stored is None
-        return position_to_continue(self._options, stored, fingerprint, self._tail().step, source)
+        tail = self._tail()
+        self.named = set() if self.is_view else named_in(tail)
+        return position_to_continue(self._options, stored, fingerprint, tail.step, source)
 
     def _check_source(self, name: str) -> None:
         self._source_configs = self._client.topic_configs(name)
@@ -170,7 +172,7 @@ class Target(Output):
             self._options.key,
             is_text=is_text,
             guessed=guessed,
-            named=() if self.is_view else named_in(tail),
+            named=self.named,
             warn=self._events.warn,
         )
         continued = position_to_continue(

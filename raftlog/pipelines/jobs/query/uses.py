@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 from functools import lru_cache
 from typing import Any, Final
 
@@ -27,10 +27,14 @@ PROBE: Final = "raftlog_probe"  # No query names this field.
 
 
 class Uses:
-    """Each `kind` is a struct with the fields of the values. The query must be bound."""
+    """Each `kind` is a struct with the fields of the values. The query must be bound.
 
-    def __init__(self, query: Query, columns: pa.Schema) -> None:
+    The headers of the target's newest rows have `named` the types of some fields.
+    """
+
+    def __init__(self, query: Query, columns: pa.Schema, named: Set[str] = frozenset()) -> None:
         self._query = query
+        self._named = named
         self.copies = lru_cache(FIELDS_MAX)(query.copies)
         self.is_key = query.is_key
         self._of_record = [each for each in columns if each.name in OF_RECORD]
@@ -46,6 +50,10 @@ class Uses:
         old = self._plan(before)
         new = self._plan(kind)
         return old is not None and new is not None and new.repeated_count <= old.repeated_count
+
+    def is_in_header(self, place: Place) -> bool:
+        """True if the target's header names the type of this field."""
+        return not self._named.isdisjoint(self._query.names_in_result(place))
 
     def names(self, kind: Type, place: Place) -> bool:
         """True if the query asks for this field by its name, and not only through a star."""

@@ -5,7 +5,8 @@ earlier value needs more digits, reading its window again adds them. Rows that a
 decoded again, so there are two additions:
 
 - A field that the query only copies becomes JSON as soon as its type would change a value. The
-  target then has the original values, and its readers apply the rule.
+  target then has the original values, and its readers apply the rule. They would not if its header
+  has named a type, so such a field only follows the rule here.
 - A field that the query computes with keeps its numbers. A word there fails the computation, and
   its record is set aside.
 """
@@ -109,7 +110,8 @@ class Widening:
                 self.types = self.types._replace(undecided=self.types.undecided - {place})
                 self._try_type(place, finished(kind, unknown=pa.string()))
         self._add_fields(found, skips)
-        fresh = {place for place in undecided if type_at(known, place) == UNKNOWN}
+        added = (place for place in undecided if type_at(known, place) == UNKNOWN)
+        fresh = {place for place in added if type_at(self.types.fields, place) != UNKNOWN}
         self.types = self.types._replace(undecided=self.types.undecided | fresh)
         for place, summary in survey.traced(self.types.fields).items():
             if type_at(known, place) == UNKNOWN:
@@ -168,11 +170,13 @@ class Widening:
             if change.old != UNKNOWN:
                 self._widen(change, summary.at(change.place))
         for place, kind in simple_types(self.types.fields):
-            if self._is_copied(place) and changes_forms(kind, summary.at(place)):
+            if changes_forms(kind, summary.at(place)) and self._is_left_to_readers(place):
                 self._try_type(place, JSON)
 
-    def _is_copied(self, place: Place) -> bool:
-        return self._uses.copies(place) and not self.types.forms["value"].has_schemas
+    def _is_left_to_readers(self, place: Place) -> bool:
+        """True if the target gets a field without a type. A header would name it as JSON."""
+        has_type = self.types.forms["value"].has_schemas or self._uses.is_in_header(place)
+        return self._uses.copies(place) and not has_type
 
     def _widen(self, change: Change, summary: Summary) -> None:
         place, old, new = change

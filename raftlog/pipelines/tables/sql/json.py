@@ -25,7 +25,7 @@ from ..decoding import decoded_values
 from ..formats.misfits import name_of
 from ..formats.rule import type_for
 from ..formats.simple_values import DOUBLE_WHOLE_MAX, SAFE_DIGITS
-from ..formats.summary import NOTHING, NUMBERS, SPELLING_NUMBERS, STRINGS, Summary
+from ..formats.summary import NOTHING, NUMBERS, SPELLING_NUMBERS, STRINGS, Form, Summary
 from ..formats.types import JSON, is_number
 from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..text_numbers import TextNumber
@@ -33,8 +33,8 @@ from .csv import CELLS_AT_ONCE, FileView, TextColumn, summary_of_texts
 from .dates import DAY, Dates, dates_of
 from .doubts import Doubt
 from .files import FileReference, filename_option, struct_of
-from .nested import fields_of, types_of, values_at, with_replaced
-from .text import quoted_name, quoted_string
+from .nested import fields_of, places_where, types_of, values_at, with_replaced
+from .text import quoted_string
 
 JSON_FUNCTIONS: Final = ("read_json", "read_json_auto")
 MAP_OF_DATES: Final = re.compile(r"MAP\(.* (DATE|TIMESTAMP)\b")
@@ -88,7 +88,7 @@ def json_views(
                 summary = summary_of_texts(values)
                 if summary.forms & SPELLING_NUMBERS:
                     traced = TextNumber.in_file(file.name, place, summary, is_json=False)
-                    texts[place] = _column_of(values, traced, file.name, place)
+                    texts[place] = TextColumn(traced)
         if texts or is_json:
             query = with_replaced(source, conversions)
             view = FileView(file.text, schema, file.alias, rows.columns, texts, query, doubts)
@@ -101,8 +101,8 @@ def _json_field(
     """Return how a query computes with a field of JSON, and the SQL that gives it its type."""
     summary = _summary_of(values)
     needed = type_for(summary) if is_guessed else JSON
-    if is_number(needed) and summary.forms <= NUMBERS:
-        return None, f"_0::varchar::{name_of(needed)}"
+    if is_number(needed) and summary.forms <= NUMBERS | {Form.NOT_FINITE}:
+        return None, f"json_extract_string(_0, '$')::{name_of(needed)}"
     is_text = needed == pa.string()
     traced = TextNumber.in_file(file, place, summary, is_json=not is_text)
     is_traced = summary.forms & NUMBERS or (is_guessed and summary.forms & STRINGS)
@@ -180,10 +180,8 @@ def _with_json_for_large(database: Any, query: str) -> dict[str, str]:
     doubles = [place for place, kind in fields_of(rows) if kind == "DOUBLE"]
     if not doubles:
         return types_of(rows)
-    are_large = with_replaced(query, dict.fromkeys(doubles, f"abs(_0) >= {DOUBLE_WHOLE_MAX}"))
-    columns = ", ".join({quoted_name(place[0]) for place in doubles})
-    marks = database.from_arrow(database.sql(are_large).project(columns).to_arrow_table())
-    large = [at for at in doubles if values_at(marks, at).filter("_0").limit(1).fetchall()]
+    is_large = f"isfinite(_0) and abs(_0) >= {DOUBLE_WHOLE_MAX}"
+    large = places_where(rows, doubles, is_large)
     return types_of(database.sql(with_replaced(query, dict.fromkeys(large, "null::json"))))
 
 

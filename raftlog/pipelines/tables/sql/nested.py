@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from raftlog.clients.records.schemas.declared_types import ITEM, Place
@@ -39,6 +39,21 @@ def values_at(rows: Any, place: Place) -> Any:
         inner = "unnest(_0)" if step == ITEM else f"_0.{quoted_name(step)}"
         values = values.project(f"{inner} as _0")
     return values.filter("_0 is not null")
+
+
+def places_where(rows: Any, places: Sequence[Place], condition: str) -> list[Place]:
+    """Return the fields in which any value `_0` meets a condition. It reads the rows once."""
+
+    def test(value: str, steps: Place) -> str:
+        if not steps:
+            return _replaced(value, {(): condition})
+        if steps[0] != ITEM:
+            return test(f"({value}).{quoted_name(steps[0])}", steps[1:])
+        return f"list_bool_or(list_transform({value}, lambda _item: {test('_item', steps[1:])}))"
+
+    tests = (f"bool_or({test(quoted_name(place[0]), place[1:])})" for place in places)
+    (answers,) = rows.aggregate(", ".join(tests)).fetchall()
+    return [place for place, is_met in zip(places, answers, strict=True) if is_met]
 
 
 def with_replaced(query: str, conversions: dict[Place, str]) -> str:
