@@ -170,8 +170,8 @@ def _read_json(
         doubts = dates_of(database, file, with_types(found | maps), with_types, words, uses).doubts
         dates = [place for place, kind in kinds.items() if re.search("DATE|TIMESTAMP", kind)]
         return Dates(guessed, doubts + [Doubt(place, problem, is_refusal=False) for place in dates])
-    found = _with_json_for_large(database, with_types(found))
-    return dates_of(database, file, with_types(found), with_types, words, uses)
+    exact = _with_json_for_large(database, with_types(found))
+    return dates_of(database, file, with_types(exact), with_types, words, uses)
 
 
 def _with_json_for_large(database: Any, query: str) -> dict[str, str]:
