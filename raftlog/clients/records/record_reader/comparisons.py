@@ -33,7 +33,7 @@ TIME_CHARS_MAX: Final = 80
 # The usual form of a time. Java and Go add the name of the zone after its offset.
 ISO_TIME: Final = re.compile(
     r"\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,6}(\d*))?)?"
-    r"(?:Z|[+-]\d\d:\d\d(?:\[[\w/+-]+\])?| [+-]\d{4} [\w+-]+)?)?",
+    r"(?:Z|[+-]\d\d(?::?\d\d)?(?:\[[\w/+-]+\])?| [+-]\d{4} [\w+-]+)?)?",
     re.ASCII,
 )
 ZONE_NAME: Final = re.compile(r"\[.*|(?<=[+-]\d{4}) .*")
