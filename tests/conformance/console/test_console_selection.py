@@ -16,6 +16,7 @@ from starlette.testclient import TestClient
 from zones import in_japan  # noqa: F401
 
 from raftlog import Admin, Record
+from raftlog.base.text.display import printable
 from raftlog.clients.connection.session import Session
 from raftlog.clients.records.record_reader import ranges
 from raftlog.ops.console import csv_files
@@ -229,12 +230,22 @@ def test_records_that_are_not_committed_are_marked(
 
 def test_spaces_are_a_part_of_a_key(browser: TestClient, admin: Admin) -> None:
     admin.create_topic(topic := unique("keys"), partitions=1)
-    keys = ["a", " a", "a ", " "]
+    keys = ["a", " a", "a ", " ", "\xa0a"]
     admin.produce(topic, [Record("v", key=key) for key in keys])
     for offset, key in enumerate(keys):
         page = browser.get(f"/topics/{topic}", params={"key": key}).text
         assert places_in(page) == [(0, offset)]
-        assert (f">{key}</q>" in page) == (key != "a")
+        assert (f">{printable(key)}</q>" in page) == (key != "a")
+
+
+def test_a_deleted_offset_gets_a_note(browser: TestClient, admin: Admin) -> None:
+    admin.create_topic(topic := unique("deleted"), partitions=1, configs=FOR_EVER)
+    admin.produce(topic, [Record("v", timestamp_ms=NOON_MS + n) for n in range(10)])
+    admin.delete_records({(topic, 0): 4})
+    page = browser.get(f"/topics/{topic}?offset=2").text
+    assert f"offset 2 was deleted in {topic}-0; beginning at the start, offset 4" in page
+    for query in ("offset=4", "offset=99", "offset=5&after=0.7", f"offset=5&from={NOON_MS + 7}"):
+        assert "was deleted" not in browser.get(f"/topics/{topic}?{query}").raise_for_status().text
 
 
 @pytest.mark.usefixtures("in_japan")

@@ -30,7 +30,7 @@ from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError, InvalidArgument, Unreachable
 from raftlog.clients.connection.session import RETRY_PAUSE_S
 from raftlog.clients.records.batch_fetcher.single_fetch import Skipped
-from raftlog.clients.records.reading_notes import transaction_note
+from raftlog.clients.records.reading_notes import start_notes, transaction_note
 from raftlog.clients.records.record_reader.field_checks import FieldChecks
 from raftlog.clients.records.record_reader.filters import compile_filter
 from raftlog.clients.records.record_reader.ranges import Bounds, Wanted, find_range
@@ -134,6 +134,7 @@ class Search:
     rows: Rows
     skipped: list[Skipped]
     reader: PageReader
+    notes: list[str]  # About a list that begins later than it was asked to.
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
@@ -277,7 +278,18 @@ async def begin_search(request: Request) -> Search:
         shorten=rows.shorten,
         on_skipped=skipped.append,
     )
-    return Search(query, partition_count, bounds, rows, skipped, reader)
+    notes = await cluster_of(request).ask(notes_on_offset, query, bounds)
+    return Search(query, partition_count, bounds, rows, skipped, reader, notes)
+
+
+def notes_on_offset(brokers: Brokers, query: Query, bounds: Bounds) -> list[str]:
+    """Return a note if the typed offset was deleted. Raises ClientError."""
+    if query.offset is None:
+        return []
+    logs = bounds_of(brokers, list(bounds), is_committed=False)
+    # From and the position of a later page also move the start, without a deletion.
+    starts = {key: first for key, (first, _) in logs.items() if bounds[key][0] <= first}
+    return list(start_notes(query.offset, starts, follows=False))
 
 
 async def show_records(request: Request, search: Search, found: Found, token: str) -> Response:
@@ -310,6 +322,7 @@ async def show_records(request: Request, search: Search, found: Found, token: st
         records=found.records[::-1] if query.is_read_backwards else found.records,
         search_token=token if found.is_unfinished else None,
         finding=query.checks and query.checks.finding(),
+        start_notes=search.notes,
         damage=notes_on(search.skipped),
         uncommitted=await cluster.ask(find_uncommitted, bounds.keys(), shown),
         **table,

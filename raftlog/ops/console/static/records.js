@@ -38,12 +38,13 @@ let isSearching = true;
 // The console keeps an unfinished search, so each answer has all matches so far.
 async function continueSearch() {
   const link = section.querySelector("#searching a");
-  const isInUse = () => section.querySelector(".chooser[open], .export :focus");
-  if (!link || !isSearching || isInUse()) return;
+  if (!link || !isSearching) return;
   const { text, reason, status } = await request(link.href);
   if (!isSearching) return;
   if (!reason) {
-    showSearched(parsed(text).getElementById("records"));
+    const page = parsed(text);
+    showSearched(page.getElementById("records"));
+    updateExport(page.querySelector("form.export"));
     showFresh(SEARCH);
   } else if (status === 0 || status >= 500) {
     showStale(reason, SEARCH);
@@ -58,10 +59,20 @@ function showSearched(found) {
   for (const opened of body.querySelectorAll(":scope > .opened")) {
     found.querySelector(`#${opened.previousElementSibling.id}`)?.after(opened);
   }
+  const chooser = section.querySelector(".chooser[open]");
+  if (chooser) found.querySelector(".chooser")?.replaceWith(chooser);
   section.replaceChildren(...found.childNodes);
   table = section.querySelector("table.records");
   body = table.tBodies[0];
   setSearching(true);
+}
+
+// The form names the columns, which further matches may change.
+function updateExport(found) {
+  const form = document.querySelector("form.export");
+  if (form.isEqualNode(found)) return;
+  found.elements.count.value = form.elements.count.value;
+  form.replaceWith(found);
 }
 
 function setSearching(isOn) {

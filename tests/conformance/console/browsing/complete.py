@@ -37,6 +37,26 @@ class Checks:
         expect(page.locator(".opened")).to_contain_text("6999")
         expect(page.locator(".pager")).to_contain_text("7,001 searched")
 
+    def test_a_search_and_the_choices_of_its_user_do_not_disturb_each_other(
+        self, cluster: Cluster, page: Page, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(records, "SEARCH_S", 0)
+        cluster.create_topic(topic := unique("search"), partitions=1)
+        with Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+            admin.produce(topic, [f'{{"n": {offset % 6999}}}' for offset in range(7000)])
+
+        page.route("**/*search=*", lambda _route: None)
+        with page.expect_request("**/*search=*"):
+            page.goto(f"/topics/{topic}?where=n=0")
+        page.locator(".chooser summary").click()
+        page.locator("select[name=count]").select_option("50")
+        page.get_by_role("button", name="JSON lines").focus()  # As after an export.
+        page.unroute("**/*search=*")
+
+        expect(page.locator("table.records tr[id]")).to_have_count(2)
+        expect(page.locator(".chooser[open]")).to_have_count(1)
+        expect(page.locator("select[name=count]")).to_have_value("50")
+
     def test_live_shows_each_record_once_or_a_gap(self, cluster: Cluster, page: Page) -> None:
         topic = unique("live")
         live = page.locator("#live")
