@@ -20,7 +20,7 @@ from raftlog.base.text.display import printable
 from raftlog.clients.connection.session import Session
 from raftlog.clients.records.record_reader import ranges
 from raftlog.ops.console import csv_files
-from raftlog.ops.console.pages import records
+from raftlog.ops.console.pages import exports, records
 from raftlog.ops.console.server import make_app
 from raftlog.ops.console.typed_times import parse_typed_time
 from tests.waiting import eventually
@@ -179,6 +179,7 @@ def test_the_time_limit_of_a_search_does_not_change_its_result(
     admin.produce(topic, old + new)
     matches = [(2, n) for n in range(60)] + [(n % 2, n // 2) for n in range(0, 7000, 101)]
     monkeypatch.setattr(records, "SEARCH_S", 0)
+    monkeypatch.setattr(exports, "SEARCH_S", 0)
 
     page = browser.get(f"{path}?text=match").text
     assert "has not finished" in page

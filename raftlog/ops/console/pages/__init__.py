@@ -6,7 +6,7 @@ path. Start with `topics.py`.
     The cluster   overview, quorum (voters, links and history), broker
     Topics        topics, topic_summary, topic_settings, topic_changes, readers (a topic's groups)
     Records       records (a list), live (its new rows), record (one record, and sending),
-                  current_rows, sql, schemas
+                  exports, current_rows, sql, schemas
     Groups        groups, group, deliveries (of a queue)
     The pipeline  pipeline (the map), jobs, owner (of a topic or a group)
     Access        users, acls, quotas, transactions
@@ -21,6 +21,7 @@ from . import (
     broker,
     current_rows,
     deliveries,
+    exports,
     group,
     groups,
     jobs,
@@ -52,6 +53,7 @@ PAGES: Final = (
     broker,
     *TOPICS,
     live,
+    exports,
     current_rows,
     sql,
     groups,

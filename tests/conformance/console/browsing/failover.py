@@ -13,14 +13,14 @@ from playwright.sync_api import Page, expect
 
 from raftlog import Admin
 from raftlog.clients.records.batch_fetcher import single_fetch
-from raftlog.ops.console.pages import records
+from raftlog.ops.console.pages import exports
 from raftlog.testing import Cluster
 
 
 def before_second_chunk(patch: pytest.MonkeyPatch, act: Callable[[], object]) -> list[int]:
     """Make an export act after it has read its first chunk. Return the sizes of its chunks."""
     sizes: list[int] = []
-    lines_of = records.lines_of
+    lines_of = exports.lines_of
 
     def acting(session: object, found: list[Any], line_of: Any) -> bytes:
         sizes.append(len(found))
@@ -28,7 +28,7 @@ def before_second_chunk(patch: pytest.MonkeyPatch, act: Callable[[], object]) ->
             act()
         return lines_of(session, found, line_of)
 
-    patch.setattr(records, "lines_of", acting)
+    patch.setattr(exports, "lines_of", acting)
     return sizes
 
 
