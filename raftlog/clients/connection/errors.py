@@ -65,6 +65,10 @@ class NoLocalCluster(Unreachable):
         )
 
 
+class LeaderUnavailable(ClientError):
+    """A partition has no leader that answers. Another one may be elected soon."""
+
+
 class InvalidCertificate(ClientError):
     """The certificate of a server was refused. `reason` is the explanation of OpenSSL."""
 

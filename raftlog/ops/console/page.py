@@ -18,6 +18,7 @@ from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import (
     ClientError,
     InvalidArgument,
+    LeaderUnavailable,
     NotAuthorized,
     NotFound,
     SubjectForbidden,
@@ -250,7 +251,7 @@ def first_of(servers: str) -> str:
 
 def status_of(error: ClientError) -> int:
     """The HTTP status for an error of the cluster or of the user."""
-    if isinstance(error, (Unreachable, Busy)):
+    if isinstance(error, (Unreachable, LeaderUnavailable, Busy)):
         return 503
     if isinstance(error, DamagedBatch):
         return 502

@@ -7,7 +7,7 @@ import json
 import re
 from codecs import BOM_UTF8
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 import pytest
 from command_line import TIMEOUT_S, Served, unique
@@ -16,7 +16,10 @@ from starlette.testclient import TestClient
 from zones import in_japan  # noqa: F401
 
 from raftlog import Admin, Record
+from raftlog.base.codes import Code
 from raftlog.base.text.display import printable
+from raftlog.clients.admin.queries import offsets as offset_queries
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
 from raftlog.clients.connection.session import Session
 from raftlog.clients.records.record_reader import ranges
 from raftlog.ops.console import csv_files
@@ -237,6 +240,25 @@ def test_spaces_are_a_part_of_a_key(browser: TestClient, admin: Admin) -> None:
         page = browser.get(f"/topics/{topic}", params={"key": key}).text
         assert places_in(page) == [(0, offset)]
         assert (f">{printable(key)}</q>" in page) == (key != "a")
+
+
+@pytest.mark.parametrize(
+    "error", [Unreachable("frozen"), Refused(Code.LEADER_NOT_AVAILABLE, "no leader")]
+)
+def test_live_and_an_export_wait_for_a_leader_that_tells_no_offsets(
+    browser: TestClient, path: str, monkeypatch: pytest.MonkeyPatch, error: ClientError
+) -> None:
+    offsets_at = offset_queries.offsets_at
+    fails = iter([True, False, True])  # Live, the start of the export, and its first chunk.
+
+    def unreliable(*arguments: Any, **options: Any) -> object:
+        found = offsets_at(*arguments, **options)
+        return dict.fromkeys(found, error) if next(fails, False) else found
+
+    monkeypatch.setattr(offset_queries, "offsets_at", unreliable)
+    # After a status below 500, `records.js` would stop.
+    assert browser.get(f"{path}/newer?after=0.0").status_code == 503
+    assert exported(browser, path, "") == [*range(COUNT)]
 
 
 def test_a_deleted_offset_gets_a_note(browser: TestClient, admin: Admin) -> None:

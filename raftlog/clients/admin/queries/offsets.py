@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition
 from raftlog.base.state_topics import state_of
-from raftlog.clients.connection.brokers import RETRIABLE_CODES, Brokers, Leaders
-from raftlog.clients.connection.errors import ClientError, Refused
+from raftlog.clients.connection.brokers import RETRIABLE_CODES, Brokers, Leaders, is_retriable
+from raftlog.clients.connection.errors import ClientError, LeaderUnavailable, Refused
 from raftlog.clients.connection.lookups import EARLIEST as EARLIEST
 from raftlog.clients.connection.lookups import LATEST as LATEST
 from raftlog.clients.connection.wire import error_of
@@ -390,5 +390,6 @@ def require[T](offsets: Mapping[TopicPartition, T | ClientError]) -> dict[TopicP
     """Return the offsets. Raises ClientError if one of them is an error."""
     for key, offset in offsets.items():
         if isinstance(offset, ClientError):
-            raise ClientError(f"{key}: {offset}")
+            kind = LeaderUnavailable if is_retriable(offset) else ClientError
+            raise kind(f"{key}: {offset}")
     return {key: offset for key, offset in offsets.items() if not isinstance(offset, ClientError)}

@@ -1,4 +1,8 @@
-"""Downloads of the records that a list selects, as JSON lines or CSV."""
+"""Downloads of the records that a list selects, as JSON lines or CSV.
+
+A browser gives no reason for a download that breaks off. So the console keeps the reason, and the
+page on which the export has begun asks for it.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import asyncio
 import math
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -17,7 +21,12 @@ from raftlog.base.ids import TopicPartition
 from raftlog.clients.admin.queries.offsets import bounds_of
 from raftlog.clients.admin.queries.partitions import Choice, choose_partitions
 from raftlog.clients.connection.brokers import Brokers
-from raftlog.clients.connection.errors import ClientError, InvalidArgument, Unreachable
+from raftlog.clients.connection.errors import (
+    ClientError,
+    InvalidArgument,
+    LeaderUnavailable,
+    Unreachable,
+)
 from raftlog.clients.connection.session import RETRY_PAUSE_S
 from raftlog.clients.records.reading_notes import transaction_note
 from raftlog.clients.records.record_reader.ranges import Bounds, Wanted, find_range
@@ -28,11 +37,8 @@ from raftlog.clients.records.text.record_types import Consumed
 
 from ..csv_files import marked_stream
 from ..decoding import decoder_of
-from ..fields import (
-    csv_fields,
-    csv_header,
-)
-from ..page import cluster_of, render_aside
+from ..fields import csv_fields, csv_header
+from ..page import cluster_of, render, render_aside
 from ..reading import Found, PageReader
 from .records import (
     OLDEST,
@@ -50,6 +56,36 @@ EXPORTED_BYTES: Final = 4_000_000
 # A batch that two chunks share is unpacked twice, and librdkafka puts up to 10,000 records in one.
 EXPORTED_MAX: Final = 20_000
 FORMS: Final = {"csv": "text/csv; charset=utf-8", "jsonl": "application/x-ndjson"}
+FAILURE_SHOWN_S: Final = 600.0
+FAILURES_KEPT_MAX: Final = 20  # Per user.
+
+
+class Failure(NamedTuple):
+    """Why an export has broken off. `time_s` is monotonic."""
+
+    reason: str
+    time_s: float
+
+
+def failures_of(request: Request) -> dict[str, Failure]:
+    """Return the failures of this user's latest exports, by topic."""
+    failures: dict[str, Failure] = cluster_of(request).kept("failed exports", dict)
+    while len(failures) > FAILURES_KEPT_MAX:
+        del failures[next(iter(failures))]
+    return failures
+
+
+async def failure(request: Request) -> Response:
+    """Render the reason if the last export of a topic has failed recently."""
+    topic = request.path_params["topic"]
+    found = failures_of(request).get(topic)
+    is_recent = found is not None and time.monotonic() - found.time_s < FAILURE_SHOWN_S
+    return render(
+        request,
+        "layout/export_failure.html",
+        topic={"topic": topic},
+        export_failure=found if is_recent else None,
+    )
 
 
 async def export(request: Request) -> Response:
@@ -116,10 +152,11 @@ async def download(
             async for chunk in later:
                 yield chunk
         except ClientError as error:
-            # The browser can only show that the download has failed.
+            failures_of(request)[query.topic] = Failure(str(error), time.monotonic())
             request.app.state.warn(f"the export of {query.topic} has failed: {error}")
             raise
 
+    failures_of(request).pop(query.topic, None)
     later = chunks()
     # Read the first chunk before responding. Once the download has begun, no error page can be
     # shown.
@@ -175,7 +212,7 @@ async def read_patiently(
             found = await cluster.run(reader.read, seconds=SEARCH_S)
             if not query.is_newest_first:
                 await cluster.ask(check_not_deleted, bounds)
-        except Unreachable:
+        except Unreachable, LeaderUnavailable:
             # A frozen leader may have used up the whole time in the first attempt.
             deadline_s = min(deadline_s, time.monotonic() + SILENCE_S_MAX)
             if time.monotonic() > deadline_s:
@@ -206,4 +243,5 @@ def lines_of(
 ROUTES: Final = (
     Route("/topics/{topic}/export.{form}", export),
     Route("/topics/{topic}/columns.csv", export_columns),
+    Route("/topics/{topic}/export-failure", failure),
 )

@@ -91,3 +91,10 @@ class Checks:
             with page.expect_download() as download:
                 page.get_by_role("button", name="JSON lines").click()
             assert download.value.failure() is not None
+
+        failure = page.locator("#export-failure")
+        expect(failure).to_contain_text("before offset 500 were deleted during the export")
+        monkeypatch.undo()
+        with page.expect_download():
+            page.get_by_role("button", name="JSON lines").click()
+        expect(failure).to_be_empty()
