@@ -15,7 +15,7 @@ from raftlog.base.text.compression import START_BYTES, lines_in
 from raftlog.base.text.decoding import NotText
 from raftlog.base.text.display import counted
 from raftlog.base.text.file_kinds import kind_of
-from raftlog.clients.connection.errors import InvalidArgument, file_error
+from raftlog.clients.connection.errors import InvalidArgument, file_error, file_errors
 from raftlog.clients.records.formats.values import parsed
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.clients.records.text.input import opened
@@ -37,6 +37,9 @@ from .nested import fields_of, places_where, types_of, values_at, with_replaced
 from .text import quoted_string
 
 JSON_FUNCTIONS: Final = ("read_json", "read_json_auto")
+BLOCK_BYTES: Final = 2**20
+# It also makes a space of each character that can precede a number.
+DIGITS_AS_ZEROS: Final = bytes.maketrans(b"123456789:,[-\t\r\n", b"000000000       ")
 MAP_OF_DATES: Final = re.compile(r"MAP\(.* (DATE|TIMESTAMP)\b")
 
 
@@ -59,7 +62,14 @@ def json_views(
             path = _in_utf_8(file, folder / f"{number}.json") if is_file else file.path
             start = f"from read_json({quoted_string(str(path))}{file.reader_options}"
             try:
-                source, doubts = _read_json(database, file, start, words, uses.of_table(file.text))
+                source, doubts = _read_json(
+                    database,
+                    file,
+                    start,
+                    words,
+                    uses.of_table(file.text),
+                    may_round=not is_file or file.has_partition_columns or _has_long_integer(path),
+                )
             except duckdb.InvalidInputException:  # A query with a limit may end before that row.
                 query = f"{start}{filename_option(database.sql(f'{start})').columns, words)})"
                 warn(
@@ -133,7 +143,13 @@ def _in_utf_8(file: FileReference, copy: Path) -> Path:
 
 
 def _read_json(
-    database: Any, file: FileReference, start: str, words: Set[str], uses: TableUses
+    database: Any,
+    file: FileReference,
+    start: str,
+    words: Set[str],
+    uses: TableUses,
+    *,
+    may_round: bool,
 ) -> Dates:
     """Read a file with DuckDB's sampled types. Later rows widen them.
 
@@ -170,8 +186,20 @@ def _read_json(
         doubts = dates_of(database, file, with_types(found | maps), with_types, words, uses).doubts
         dates = [place for place, kind in kinds.items() if re.search("DATE|TIMESTAMP", kind)]
         return Dates(guessed, doubts + [Doubt(place, problem, is_refusal=False) for place in dates])
-    exact = _with_json_for_large(database, with_types(found))
+    exact = _with_json_for_large(database, with_types(found)) if may_round else found
     return dates_of(database, file, with_types(exact), with_types, words, uses)
+
+
+def _has_long_integer(path: Path) -> bool:
+    """False if a double holds each integer in a file. This is much faster than parsing it."""
+    long_integer = b" " + b"0" * (SAFE_DIGITS + 1)
+    end = b""
+    with file_errors(path), path.open("rb") as source:
+        while block := source.read(BLOCK_BYTES):
+            if long_integer in (text := end + block.translate(DIGITS_AS_ZEROS)):
+                return True
+            end = text[-len(long_integer) :]
+    return False
 
 
 def _with_json_for_large(database: Any, query: str) -> dict[str, str]:
