@@ -6,6 +6,7 @@ looks at URLs, and is for the user's own terminal and logs.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections import deque
@@ -29,9 +30,13 @@ _IN_TEXT: Final = r"(://[^\s/:\[]*:)(?!\d{1,5}[/,])((?:(?!://)\S)+)(?=@)"
 _IN_URL: Final = r"(?s)((?:^|://)[^/:\[]*:)(?!//)((?:(?!://).)+)(?=@)"
 # Libraries split a URL at these characters, also within a password that does not escape them.
 _DELIMITERS: Final = r"[\s/\\?#@:,\[\]]+"
-# Secrets that are known by their form: tokens in an HTTP header or a URL, and private keys.
+# Secrets that are known by their form: tokens in an HTTP header or a URL, the logins of curl and
+# MySQL, and private keys.
 _FORMS: Final = (
     r"\b(Bearer )([\w.~+/=-]{16,})",
+    r"\b(Basic )(?![A-Za-z][a-z]*+\b)([A-Za-z0-9+/]{8,}+=*)",
+    r"""((?<![\w-])(?:-u|--user)(?:[= ]|', ')['"]?[\w.@-]{1,100}:)([^\s'"]+)""",
+    r"""(?i)\b(identified by \\?['"])([^'"]+)""",
     r"(https?://)([\w.~%-]{16,}+)(?=@)",
     r"(?s)(-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----)(.*?)(?=-----END |\Z)",
 )
@@ -112,6 +117,10 @@ def secrets_in(settings: Mapping[Any, Any], *, depth: int = SETTINGS_DEPTH_MAX) 
     for name, value in list(settings.items()):
         if type(value) is dict and depth and len(value) <= SETTINGS_MAX and name != "__builtins__":
             found |= secrets_in(value, depth=depth - 1)
+        if type(value) is tuple and len(value) == 2 and name == "auth":
+            value = value[1]  # HTTP libraries take a user and a password in this form.
+        if type(value) is bytes and len(value) <= SETTING_CHARS_MAX:
+            value = value.decode(errors="replace")
         if not isinstance(name, str) or type(value) is not str or len(value) > SETTING_CHARS_MAX:
             continue
         # `PWD` is the working directory.
@@ -172,6 +181,8 @@ def _forms_of(secret: str) -> list[str]:
         quote_plus(secret, errors="replace"),
         unquote(secret),
         repr(secret)[1:-1],
+        json.dumps(secret)[1:-1],
+        secret.replace("'", """'"'"'"""),  # As in a shell's quotes.
     )
     # A line without a letter or a digit, such as a brace of JSON, reveals nothing.
     return [

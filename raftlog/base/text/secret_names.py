@@ -30,11 +30,13 @@ _KINDS: Final = {
     r"_(file|path|dir|location|url|uri|endpoint|name|field|column|separator|prefix|type|ttl|ms"
     r"|seconds|count|length|error|exception|py)_$": None,
     r"(password|secret|token|credential|[a-z]_key)s_$": Kind.LIST,
-    r"(passw(or)?d|passphrase|secret(_key)?|_pass|_pwd?|_authorization|_cookies?)_$": Kind.PHRASE,
+    r"(passw(or)?d|passphrase|secret(_key)?|_pass|_pw|(?<!_old)pwd|_authorization|_cookies?)_$"
+    r"|(db|admin|user|root|bind|store|key|require|smtp|mail)(pass|pw)_$": Kind.PHRASE,
     r"passw(or)?d|passphrase|passcode|secret(?!ar)|token(?!i[sz])|credential|_(pass|pwd?)_"
-    r"|_(auth|creds|jwt|pin|sig|signature)_$": Kind.TOKEN,
+    r"|_(auth|creds|jwt|pin|sig|signature|bearer|otp|j?sessionid)_$": Kind.TOKEN,
     r"(^|_(primary|foreign|unique|partition|sort|record|raw|cache))_keys?_": Kind.RECORD_KEY,
-    r"(_|api|access|account|app|auth|private|master|signing)key_": Kind.TOKEN,
+    r"(_|api|access|account|app|auth|priv(ate)?|master|signing|ssh|license|encryption"
+    r"|subscription)key_": Kind.TOKEN,
 }
 _NAME: Final = (
     r"(?:(?i:api|access|account|private|secret|signing|encryption|license) (?=(?i:key)))?"
@@ -68,7 +70,13 @@ _ORDINARY: Final = (
     r"[^\w\s]{0,4}(?:\s|\Z)|[a-z_.]{1,40}=[^\s=]"
 )
 # A message about a table such as `password_resets` has a sentence after the colon.
-_SENTENCE: Final = r"(?<=: )(?:[Tt]he|this|an?|its?|no|can't|column|partition) "
+_SENTENCE: Final = r"(?<=: )(?:[Tt]he|this|an?|its?|no|can't|column|partition|compaction) "
+_WORDS: Final = r"(?<=: )[a-z]{2,20} [a-z]{2}"  # After a plural, any words are a sentence.
+# As in `API key provided: sk-1a2b3c4d`. Only a mix of letters and digits counts there.
+_WORDS_BEFORE_VALUE: Final = (
+    r"""(?: ['"]?[\w.@-]{1,40}+['"]?){1,4}: ['"]?"""
+    r"(?=[\w+/=-]{0,80}?[A-Za-z]{2})(?=[\w+/=-]{0,80}?[0-9])(?=[\w+/=-]{8})"
+)
 _LIKE_A_TOKEN: Final = r"(?![a-z_.]{1,80}+(?![\w+/=-]))[\w+/=.-]{8}"
 # A phrase continues to the end of its line, of the string that it is in, or of its field.
 _FURTHER_WORDS: Final = (
@@ -80,7 +88,9 @@ _IN_BRACKETS: Final = r""""(?:\\.|[^"\\])*+"?|'(?:\\.|[^'\\])*+'?|([(\[{])|([)\]
 @lru_cache(maxsize=4096)
 def kind_of(name: str) -> Kind | None:
     """Return None unless the name suggests a secret. It may be in any case style."""
-    if not re.search(r"(?i)pass|pw|secret|token|key|cred|auth|cookie|sig|jwt|pin", name):
+    if not re.search(
+        r"(?i)pass|pw|secret|token|key|cred|auth|cookie|sig|jwt|pin|bearer|otp|sessionid", name
+    ):
         return None
     spellings = (re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", name), re.findall(r"[A-Za-z]+", name))
     for pattern, kind in _KINDS.items():
@@ -123,7 +133,8 @@ def _value_after(name: re.Match[str], kind: Kind) -> tuple[int, int]:
     if kind is Kind.RECORD_KEY:
         is_secret = (gap["sign"] or is_pair) and _is_at(_LIKE_A_TOKEN, text, start)
     elif gap["sign"] or is_pair:
-        is_secret = kind is Kind.PHRASE or not _is_at(_SENTENCE, text, start)
+        sentence = f"{_SENTENCE}|{_WORDS}" if kind is Kind.LIST else _SENTENCE
+        is_secret = kind is Kind.PHRASE or not _is_at(sentence, text, start)
     elif name[0] == "AUTHORIZATION":  # In SQL, the name of a role follows.
         is_secret = False
     elif is_option and (gap["opening"] or not (gap["closed"] or gap["marks"].strip())):
@@ -134,6 +145,9 @@ def _value_after(name: re.Match[str], kind: Kind) -> tuple[int, int]:
         is_odd = not (gap["opening"] or _is_at(rf"{_ORDINARY}|\W", text, start))
         is_secret = kind is not Kind.LIST and (is_quoted or is_odd)
     if not is_secret:
+        later = re.compile(_WORDS_BEFORE_VALUE).match(text, name.end())
+        if later and kind in (Kind.PHRASE, Kind.TOKEN):
+            return later.end(), _end_of_bare(text, later.end(), is_phrase=False)
         return start, start
     if gap["opening"]:
         return start, _end_of_quoted(text, start, gap["opening"])

@@ -8,9 +8,12 @@ import shlex
 import string
 import subprocess
 import sys
+from collections import OrderedDict
 from collections.abc import Callable
+from configparser import ConfigParser
+from dataclasses import dataclass
 from random import Random
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from urllib.parse import quote
 
 import pytest
@@ -99,6 +102,15 @@ def test_no_value_of_a_secret_name_stays(seed: int) -> None:
         ("the password is Tr0ub4dor", "the password is ***"),
         ("invalid token | ab12cd", "invalid token | ***"),
         ("key=Tr0ub4dor3", "key=***"),
+        ("Incorrect API key provided: sk-1a2b3c4d now", "Incorrect API key provided: *** now"),
+        ("wrong password for user 'bob': Tr0ub4dor", "wrong password for user 'bob': ***"),
+        ("['curl', '-u', 'bob:abc', 'x']", "['curl', '-u', 'bob:***', 'x']"),
+        ("alter user a IDENTIFIED BY 'a b'", "alter user a IDENTIFIED BY '***'"),
+        ("bad header Basic YTpiY2Rl", "bad header Basic ***"),
+        (
+            "dbpass=a sshkey=b sessionid=c adminpwd=d",
+            "dbpass=*** sshkey=*** sessionid=*** adminpwd=***",
+        ),
         ("postgresql://token:abc@db/shop", "postgresql://token:***@db/shop"),
         ("-----BEGIN PRIVATE KEY-----\nabc\n-----END ", "-----BEGIN PRIVATE KEY-----***-----END "),
         (quote('{"password":"abc"}'), "%7B%22password%22%3A%22***"),
@@ -120,6 +132,9 @@ def test_only_the_value_is_hidden(text: str, shown: str) -> None:
         "sorted(rows, key=row.price), {'key': 'a-1'}",
         "password=${DB_PASSWORD} was refused",
         "raftlog configs set topic tokens retention.ms=1",
+        "OLDPWD=/srv/shop, Basic authentication is off",
+        "shop.public.api_keys: records were deleted",
+        "password_reset-0: compaction has removed events",
         "can't open /run/secrets/db_1",
         "public.password_resets: it has no primary key; pass force=True",
     ],
@@ -165,6 +180,52 @@ def test_the_secrets_of_settings_are_hidden(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop_settings")
     error = OSError("billing-service: of-a-client-1, of-django-1")
     assert stored_error(error) == "OSError: billing-service: ***, ***"
+
+
+@dataclass(slots=True)
+class Login:
+    password: str
+
+
+class Defaults:
+    API_KEY = SECRET
+
+
+class Proxy:
+    def __getattribute__(self, name: str) -> object:
+        raise RuntimeError("outside of a request")
+
+
+def ini_settings() -> ConfigParser:
+    parser = ConfigParser()
+    parser.read_dict({"db": {"password": SECRET}})
+    return parser
+
+
+def module_of_settings() -> ModuleType:
+    module = ModuleType("shop_settings")
+    vars(module)["DB_PASSWORD"] = SECRET
+    return module
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda: SimpleNamespace(config=Login(SECRET), request=Proxy()),
+        lambda: SimpleNamespace(auth=("bob", SECRET)),
+        lambda: OrderedDict(token=SECRET.encode()),
+        Defaults,
+        ini_settings,
+        module_of_settings,
+    ],
+)
+def test_the_secrets_within_objects_are_hidden(make: Callable[[], object]) -> None:
+    # Other code than this module has to fail, because `SECRET` is one of its variables.
+    names = {"__name__": "shop", "settings": make(), "words": [SECRET]}
+    with pytest.raises(OSError, match="-p") as raised:
+        exec("raise OSError('-p' + words[0])", names)
+    error = raised.value.with_traceback(raised.tb.tb_next)
+    assert stored_error(error, has_place=False) == "OSError: -p***"
 
 
 def test_an_error_has_its_type_and_the_place_in_the_own_code() -> None:
