@@ -124,6 +124,12 @@ def test_times_are_compared_as_times(field: object) -> None:
         ("at>soon", {"at": "2027-01-09T10:00:00Z"}, True),
         ("at>2027-13-01", {"at": "2027-01-09T10:00:00Z"}, True),
         ("at=2027-01-09", {"at": "2027-01-09T10:00:00Z"}, True),
+        ("at=2027-01", {"at": "2027-01-09T10:00:00Z"}, True),
+        ("at=2027-01-09", {"at": "2027-01-09 10:00:00+00"}, True),
+        ("at>2027-01-09 10:30 CET", {"at": "2027-01-09T10:00:00+0000"}, True),
+        ("at>-10m", {"at": "1/9/2020 10:00"}, True),
+        ("at<now", {"at": "1/9/2099 10:00"}, True),
+        ("at>10:30", {"at": "9:00 AM"}, True),
         ("day=2027-01-08", {"day": "2027-01-09"}, None),
         ("n>5", {"n": None}, None),
         ("n=null", {"n": 1}, None),
@@ -140,6 +146,14 @@ def test_only_a_likely_mistake_is_refused(
     is_wanted(Consumed("t", 0, 0, 0, None, json.dumps(value).encode(), []))
     finding = checks.finding()
     assert (finding and finding.is_mistake) is is_mistake
+
+
+@pytest.mark.parametrize("unset", [0, False, "", "never"])
+def test_a_group_may_meet_only_times_that_are_not_set(unset: object) -> None:
+    checks = FieldChecks(is_group=True)
+    is_wanted = compile_filter(key=None, grep=None, where=["at>-1h"], checks=checks)
+    assert not is_wanted(Consumed("t", 0, 0, 0, None, json.dumps({"at": unset}).encode(), []))
+    assert not checks.has_mistake()
 
 
 def test_each_repeated_condition_must_be_met() -> None:

@@ -36,6 +36,11 @@ ISO_TIME: Final = re.compile(
     r"(?:Z|[+-]\d\d:\d\d(?:\[[\w/+-]+\])?| [+-]\d{4} [\w+-]+)?)?",
     re.ASCII,
 )
+# The forms of PostgreSQL, of `strftime` and of Python's logging.
+OTHER_TIME: Final = re.compile(
+    r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:[.,]\d+)?)? ?(?:Z|UTC|[+-]\d\d(?::?\d\d)?)?", re.ASCII
+)
+DIGIT: Final = re.compile(r"\d")
 ZONE_NAME: Final = re.compile(r"\[.*|(?<=[+-]\d{4}) .*")
 MONTH: Final = re.compile(r"\d{4}-\d\d")
 DAY_DIGITS: Final = range(19_000_101, 21_000_101)  # Dates such as 20260131.
@@ -67,7 +72,11 @@ class Operand:
         self._instant = date or _relative_instant(text, zone)
         self.is_time = self.number is None and (self._instant, self._time_of_day) != (None, None)
         # `now` may also be a word, and `2026-01` a code.
-        self._is_word = self.number is None and (date is None or bool(MONTH.fullmatch(text)))
+        is_code = bool(MONTH.fullmatch(text))
+        self._is_word = self.number is None and (
+            is_code or not (self.is_time and DIGIT.search(text))
+        )
+        self._may_be_time_word = self.is_time and not is_code
         self.may_be_misspelt = text in OTHER_SPELLINGS or (
             self.number is None and WITH_COMMA.fullmatch(text) is not None
         )
@@ -104,6 +113,8 @@ class Operand:
             return _order(seconds, self._time_of_day)
         if self._instant is not None and (instant := self._instant_of(text)) is not None:
             return _order(instant, self._instant)
+        if self._may_be_time_word and DIGIT.search(text):  # This may be a date in another form.
+            return None
         if self._is_word and not is_time(text) and exact_json.number_in(text) is None:
             return _order(text, self.text) if isinstance(found, str) else None
         return None
@@ -141,7 +152,7 @@ class Operand:
 
 def is_time(found: Any) -> bool:
     """True for a string that is clearly a date, with or without a time of day."""
-    return isinstance(found, str) and ISO_TIME.fullmatch(found) is not None
+    return isinstance(found, str) and bool(ISO_TIME.fullmatch(found) or OTHER_TIME.fullmatch(found))
 
 
 def _order(found: Any, wanted: Any) -> int:

@@ -16,7 +16,7 @@ from raftlog.base.text.display import counted
 from raftlog.base.text.names import nearest
 from raftlog.clients.records.text.field_paths import MISSING, field_of
 
-from .comparisons import OTHER_SPELLINGS, is_time
+from .comparisons import MONTH, OTHER_SPELLINGS, is_time
 from .conditions import ORDERS, FieldCondition
 
 # Nested names are collected from this many first documents, and then from one in this many.
@@ -118,11 +118,13 @@ class FieldChecks:
         """True if a condition makes sense although its field has had only values of another kind.
 
         For example, `error` is false until it is "timeout", and `total` is sometimes "n/a".
+        A time that is not set may be 0.
         """
         if condition.value.is_misspelt_for(found):
             return False
         if condition.operator in ORDERS:
-            return self._is_group and isinstance(found, str) and not DIGITS.search(found)
+            is_word = isinstance(found, str) and not DIGITS.search(found)
+            return self._is_group and (is_word or found in (0, False))
         return self._is_group or condition.operator == "!="
 
     def _absence_of(self, path: str) -> Finding:
@@ -155,9 +157,9 @@ def _fits(condition: FieldCondition, found: Any) -> bool:
     if value.text == "null" or value.equals(found):
         return True
     if is_time(found):
-        # A day is its midnight, which the times of that day do not equal.
+        # A day is its midnight, which the times of that day do not equal. A month is its first day.
         is_day_for_time = DAY.fullmatch(value.text) and not DAY.fullmatch(found)
-        return value.is_time and not is_day_for_time
+        return value.is_time and not is_day_for_time and not MONTH.fullmatch(value.text)
     if isinstance(found, str):
         return not value.may_be_misspelt
     if isinstance(found, bool):
@@ -183,6 +185,8 @@ def _kind_and_advice(condition: FieldCondition, found: Any) -> tuple[str, str]:
             return "times", f"select a day with {path}>={text} and {path}< the next day"
         return "times", "write a time like 2026-01-31T12:00:00Z or -10m"
     if isinstance(found, str) and exact_json.number_in(found) is None:
+        if condition.value.is_time and DIGITS.search(found):
+            return "text", "if that is a time, read it with strptime in `raftlog sql`"
         return "text", "compare it with text, or with = or !="
     return "numbers", "write a number like 1000 or 2.5"
 
