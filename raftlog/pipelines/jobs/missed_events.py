@@ -6,7 +6,7 @@ Such a job needs every event. Compaction keeps only the newest event of each row
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import pyarrow as pa
@@ -33,6 +33,17 @@ CONFIGS: Final = (POLICY, HISTORY, TOMBSTONES, MIRROR_SOURCE_CONFIG, MIRROR_CAUG
 CONFIGS_AGE_S_MAX: Final = 60.0
 
 
+def first_ends_of(client: TableClient, topic: Topic) -> tuple[int, ...]:
+    """Return the ends of the partitions, which a new job stores so that a restart knows them.
+
+    They are left out if the topic is known not to be compacted. Raises ClientError.
+    """
+    configs = visible_configs(client.brokers, TOPIC, [topic.name], (POLICY,))[topic.name]
+    if "compact" not in configs.get(POLICY, "compact"):
+        return ()
+    return tuple(kept.stop for _, kept in sorted(topic.offsets.items()))
+
+
 class EventGuard:
     """Looks at each chunk before a job takes it. The methods raise ClientError."""
 
@@ -44,7 +55,7 @@ class EventGuard:
         self._configs_due_s = 0.0
 
     def missed(
-        self, topic: Topic, scanner: Scanner, chunk: Chunk, first_ends: Mapping[int, int]
+        self, topic: Topic, scanner: Scanner, chunk: Chunk, first_ends: Sequence[int]
     ) -> str | None:
         """Return the problem if compaction has removed events at the offsets of the chunk.
 
@@ -52,7 +63,8 @@ class EventGuard:
         """
         for number, covered in sorted(chunk.offsets.items()):
             accepted_end = self._accepted_ends.get((str(topic.id), number), 0)
-            start = max(covered.start, first_ends.get(number, 0), accepted_end)
+            first_end = first_ends[number] if number < len(first_ends) else 0
+            start = max(covered.start, first_end, accepted_end)
             needed = range(start, covered.stop)
             if not needed or not scanner.is_compacted({number: needed}):
                 continue

@@ -38,7 +38,12 @@ def cluster() -> Iterator[Cluster]:
         yield started
 
 
-def test_jobs_stop_until_the_loss_is_accepted(cluster: Cluster, tmp_path: Path) -> None:
+def test_jobs_stop_until_the_loss_is_accepted(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_: object) -> None:
+        raise PossibleLoss("interrupted")
+
     def send() -> None:
         event = json.dumps({"op": "u", "source": {}, "after": {"id": 1}})
         admin.produce("events", [Record(event, key="1", headers=HEADERS)], transactional_id="t")
@@ -69,6 +74,10 @@ def test_jobs_stop_until_the_loss_is_accepted(cluster: Cluster, tmp_path: Path) 
     for job in ("sink", "sql"):
         assert PROBLEM in run(job, "old", status=1)
         assert PROBLEM in run(job, "old", "--accept-loss")
+        # The first run of a new job ends during its first copy.
+        with monkeypatch.context() as patch:
+            patch.setattr(EventGuard, "missed", interrupt)
+            assert "interrupted" in run(job, "new", status=1)
         assert PROBLEM not in run(job, "new")
         assert PROBLEM not in run(job, "other", topic="plain")
 
@@ -93,7 +102,7 @@ def test_the_markers_that_a_mirror_leaves_out_are_no_loss(
     raw = pa.RecordBatch.from_pylist([dict(zip(RAW.names, cells, strict=True))], RAW)
     fake: Any = SimpleNamespace(brokers=None, is_compacted=lambda _: True)
     topic = Topic("t", NO_UUID, {0: range(2)})
-    problem = EventGuard(fake, Consent()).missed(topic, fake, Chunk(raw, topic.offsets), {})
+    problem = EventGuard(fake, Consent()).missed(topic, fake, Chunk(raw, topic.offsets), ())
     assert (problem is not None) == is_missed
 
 

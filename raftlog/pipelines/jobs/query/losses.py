@@ -95,7 +95,7 @@ class Losses:
     def check_events(self, position: Position, topic: Topic, chunk: Chunk) -> None:
         """A stream needs every event of a captured table. Call this before it takes a chunk."""
         assert self._output is not None
-        if problem := self._events.missed(topic, self._scanner, chunk, self.first_ends):
+        if problem := self._events.missed(topic, self._scanner, chunk, position.facts.first_ends):
             self._events.accept(problem, advice_for(self._options), topic, position.offsets)
             self._warn(f"{problem}; continuing after this loss")
             self._output.note_gap(problem)

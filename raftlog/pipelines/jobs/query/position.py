@@ -52,6 +52,7 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_digits: bool = False  # True if decimals that meet keep their digits. 0.6.0 rounded them.
     has_numbers: bool = False  # True if it converts its tables' numbers in strings. 0.8.0 did not.
     is_partial: bool = False  # True while the target of a view has only a part of a step.
+    first_ends: tuple[int, ...] = ()  # See ../missed_events.py.
 
 
 class Position(NamedTuple):
@@ -83,13 +84,17 @@ class Position(NamedTuple):
         last = self.last_records.get(number)
         if number:
             return f"{SQL_MARK} {last.offset}:{last.checksum}" if last else SQL_MARK
-        text = msgspec.json.encode(self.with_facts(last=last).facts)
-        if len(PREFIX) + len(text) > METADATA_BYTES_MAX:  # The types need the room.
-            text = msgspec.json.encode(
-                self.with_facts(
-                    last=None, caught_up_ms=None, layout=None, key_partitions=None
-                ).facts
-            )
+        # The types need the room first.
+        for facts in (
+            self.with_facts(last=last).facts,
+            self.with_facts(last=last, first_ends=()).facts,
+            self.with_facts(
+                last=None, first_ends=(), caught_up_ms=None, layout=None, key_partitions=None
+            ).facts,
+        ):
+            text = msgspec.json.encode(facts)
+            if len(PREFIX) + len(text) <= METADATA_BYTES_MAX:
+                break
         return PREFIX + text.decode()
 
     def commits(self, source: str) -> dict[TopicPartition, Commit]:

@@ -26,6 +26,7 @@ from raftlog.pipelines.job_state.bad_records import BadRecords
 from raftlog.pipelines.job_state.open_gaps import as_gap, in_result
 from raftlog.pipelines.job_state.problems import KEEPS_LAST_ROWS, Cause, Problem
 from raftlog.pipelines.jobs.fields.watch import FieldWatch
+from raftlog.pipelines.jobs.missed_events import first_ends_of
 from raftlog.pipelines.jobs.runtime.logged import LogOnly
 from raftlog.pipelines.jobs.runtime.retries import Retries, pause
 from raftlog.pipelines.jobs.runtime.work import (
@@ -258,6 +259,7 @@ class ContinuousQuery:
             self._versions.check_topic(topic, signals)
         if stored is None:
             self._losses.first_ends = {n: kept.stop for n, kept in topic.offsets.items()}
+            position = position.with_facts(first_ends=first_ends_of(client, topic))
         self._check_definition(topic)
         types = self._wider_types or position.facts.types
         source = self._source = Source(client, topic, query, options, signals.warn, types)

@@ -152,7 +152,9 @@ class LossGuard:
         """A table that appends needs every event of a captured table."""
         cursor = self._cursor
         output = self._output
-        if problem := self._events.missed(cursor.topic, cursor.scanner, chunk, cursor.first_ends):
+        first = output.layout.first_copy
+        first_ends = first.ends if first and first.topic_id == cursor.topic_id else ()
+        if problem := self._events.missed(cursor.topic, cursor.scanner, chunk, first_ends):
             self._events.accept(problem, output.ways_after_loss, cursor.topic, cursor.offsets)
             output.warn(f"{problem}; continuing with the records that exist")
             output.note_gap(problem)

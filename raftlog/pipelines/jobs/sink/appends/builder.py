@@ -83,6 +83,7 @@ class AppendBuilder:
             )
         self._cursor.skip_deleted_start()
         self._output.restart(self._cursor.starts())
+        layout = layout._replace(first_copy=self._cursor.first_copy())
         self._columns.create(layout._replace(partition_by=self._output.options.partition_by))
         self._is_declared = True
         return True

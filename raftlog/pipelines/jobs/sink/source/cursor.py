@@ -20,11 +20,13 @@ from raftlog.base.ids import TopicId, TopicPartition
 from raftlog.clients.connection.errors import ClientError, NotAuthorized, Refused, Unreachable
 from raftlog.clients.records.record_reader.reader import Events
 from raftlog.pipelines.job_state.positions import Loss, Position, Retention, Source, check
+from raftlog.pipelines.jobs.missed_events import first_ends_of
 from raftlog.pipelines.jobs.runtime.work import PossiblyStale, Stopped
 from raftlog.pipelines.tables.client import TableClient
 from raftlog.pipelines.tables.last_records import last_records_of, tails_of
 from raftlog.pipelines.tables.scan import BYTES_MAX, ROWS_MAX, Chunk, Offsets, Scanner, Topic
 
+from ..stores.layout import FirstCopy
 from ..stores.store import LastRecord, State, wall_ms
 
 type Losses = dict[int, Loss]  # By partition.
@@ -109,6 +111,11 @@ class Cursor:
     def warn_of_hidden(self) -> None:
         """Warn if the end of a single run is before an open transaction."""
         self.client.warn_of_hidden([self._end or self.topic], self.events.warn)
+
+    def first_copy(self) -> FirstCopy | None:
+        """Return what a new table that appends must store about its first copy."""
+        ends = first_ends_of(self.client, self.topic)
+        return FirstCopy(self.topic_id, ends) if ends else None
 
     def starts(self) -> dict[int, int]:
         return {partition: each.start for partition, each in self.topic.offsets.items()}

@@ -219,6 +219,13 @@ class Provenance(msgspec.Struct, frozen=True):
     renamed_fields: dict[str, str] = {}  # See `Definition`.
 
 
+class FirstCopy(NamedTuple):
+    """Where a compacted topic ended when its table was created. See ../../missed_events.py."""
+
+    topic_id: str
+    ends: tuple[int, ...]
+
+
 class Layout(NamedTuple):
     """The fields of a table's keys and values, and its partitioning.
 
@@ -234,6 +241,7 @@ class Layout(NamedTuple):
     rewrite_count: int = 0  # The number of rewrites that have changed types or names.
     changes: ChangeLayout | None = None  # A table of changes has this instead of keys and values.
     origin: Provenance | None = None  # Only a copy that has followed a definition has it.
+    first_copy: FirstCopy | None = None  # Only a table that appends has it.
 
     def fields_of(self, part: Part) -> Fields:
         return self.keys if part == "key" else self.values
@@ -286,6 +294,8 @@ class Layout(NamedTuple):
             "origin": msgspec.to_builtins(self.origin),
         }
         del found["changes"]  # `parse` refuses a null here, also that of the last release.
+        if self.first_copy is None:
+            del found["first_copy"]
         if self.changes is not None:
             found["changes"] = self.changes[: ChangeLayout._fields.index("summaries")]
         if summaries is not None:
@@ -307,6 +317,7 @@ class Layout(NamedTuple):
             found.get("rewrite_count", 0),
             _parse_changes(found) if "changes" in found else None,
             msgspec.convert(found.get("origin"), Provenance | None),
+            msgspec.convert(found.get("first_copy"), FirstCopy | None),
         )
 
 

@@ -141,6 +141,8 @@ class ChangeBuilder:
         self._warn_of_new_names(layout)
         if self._output.options.upserts:
             warn_of_deleted_start(self._cursor.topic, self._output.warn_once)
+        else:
+            self._output.layout = self._output.layout._replace(first_copy=self._cursor.first_copy())
         self._output.restart(self._cursor.starts())
         self.adopt(layout.declaring(self.declared, self.table.NAMING))
         self.is_declared = True
