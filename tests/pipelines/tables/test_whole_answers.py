@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import warnings
 from collections.abc import Callable
 from functools import partial
@@ -137,6 +138,49 @@ def test_a_split_key_has_one_row(name: str, topic_with: TopicWith, tmp_path: Pat
         assert reader(topic, tmp_path, partitions=0) == ([1, 3, 7], "")
     else:
         assert reader(topic, tmp_path, where="_partition >= 0")[0] == [1, 2, 3, 4, 5, 6, 7, 8]
+
+
+@pytest.mark.parametrize("options", [(), ("--key", "n", *ONCE)])
+def test_an_excluded_partition_splits_no_key(
+    options: tuple[str, ...], topic_with: TopicWith
+) -> None:
+    topic = topic_with(version("a", 1), version("a", 2, partition=1, time_ms=2), partitions=2)
+    text = f"select n from (select * exclude (_offset, _partition) from {topic})"
+    printed, _ = run_here("sql", text, "--latest", topic, *options, "--json")
+    assert [json.loads(line)["n"] for line in printed.splitlines()] == [2]
+
+
+def test_sql_compares_times_in_strings_rightly_or_not_at_all(
+    topic_with: TopicWith, tmp_path: Path
+) -> None:
+    times = ("2027-01-09T10:00:00Z", "2027-01-09T11:00:00.123Z", "2027-01-10T01:00:00+03:00", "-")
+    values = (json.dumps({"n": n, "t": time, "o": {"u": time}}) for n, time in enumerate(times))
+    topic = topic_with(*map(Record, values))
+    for where in (
+        "t > '2027-01-09 10:30'",
+        "'2027-01-09T11:00:00Z' <= o.u",
+        "t between '2027-01-09T12:00Z' and '2027-01-09T23:00Z'",
+        "t = '2027-01-09 10:00'",
+    ):
+        _, refusal = run_here("sql", f"select n from {topic} where {where}", status=2)
+        assert "as timestamptz)" in refusal, where
+    for where in (
+        "try_cast(t as timestamptz) > '2027-01-09 10:30:00Z'",
+        "t > '2027-01-09T10:30'",
+        "t >= '2027-01-09 00:00:00' and n > 0",
+    ):
+        assert by_sql(topic, tmp_path, where=where)[0] == [1, 2], where
+
+
+@pytest.mark.usefixtures("topic_with")
+def test_sql_reads_an_export_from_a_pipe() -> None:
+    exported, _ = run_here("sql", "select '=1' as t", "--format", "csv")
+    reading, writing = os.pipe()
+    with open(reading, "rb"):
+        with open(writing, "w", encoding="utf-8") as pipe:
+            pipe.write(exported)
+        printed, _ = run_here("sql", f"from read_csv('/dev/fd/{reading}')", "--json")
+    assert json.loads(printed) == {"t": "=1"}
 
 
 @pytest.mark.parametrize("option", ["--latest", "--latest-rows"])

@@ -186,7 +186,7 @@ class LiveTable:
 
     def _merge_partitions(self, read_before: Mapping[int, int]) -> None:
         """Leave one row for each key. A capture sees to that itself."""
-        if len(self.topic.offsets) == 1 or self.definition or self._query.has_word(PARTITION):
+        if len(self.topic.offsets) == 1 or self.definition or self._query.names_partition:
             return
         if self.content.keep_newest(f"not {self._is_before(read_before)}", self.topic.offsets):
             self._warn_once(split_warning(self.topic.name))

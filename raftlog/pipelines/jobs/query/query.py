@@ -226,6 +226,11 @@ class Query:
         return name.lower() in self._names or name in self._options.key
 
     @property
+    def names_partition(self) -> bool:
+        """True if a key has a latest row in each of its partitions."""
+        return sql_text.names_partition(self._tokens) or PARTITION in self._options.key
+
+    @property
     def picks_unnamed_columns(self) -> bool:
         """True if the query may compute with a column without naming it."""
         nodes = self._tables.nodes

@@ -6,6 +6,7 @@ short_names.py  lets `orders` stand for "shop.public.orders"
 text.py         splits statements, and rewrites SHOW TABLES and `_headers['name']`
 tracing.py      follows columns with a traced type through a query
 conversions.py  converts them in the expressions that need numbers
+times_in_text.py  refuses a comparison of times as text, if its answer is wrong
 captured/       gives captured columns the meaning that they have in PostgreSQL
 decimals/       keeps all digits where two decimals meet
 other_answers.py  tells if PostgreSQL would read a table's children, or use another time zone
@@ -13,6 +14,7 @@ zone_use.py     tells whether a query depends on the time zone
 scopes.py       finds the column that a name means
 tree.py         edits DuckDB's syntax trees
 files.py        the names and calls with which a query refers to local files
+pipes.py        copies the CSV of a pipe
 csv.py          reads the CSV files of a query
 csv_types.py    gives the types of such a file to `produce --types auto`
 guarded_cells.py  removes the guards against formulas where DuckDB parses a file

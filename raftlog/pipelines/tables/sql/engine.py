@@ -8,7 +8,6 @@ next attempt has it in its sample.
 
 from __future__ import annotations
 
-import os
 import re
 import tempfile
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -35,7 +34,7 @@ from .. import SAMPLE_DEFAULT
 from ..changes.completeness import checked_cut
 from ..changes.latest import LatestRows
 from ..client import TableClient
-from ..columns import PARTITION, RAW_VALUE, UNDECODED, distinct
+from ..columns import RAW_VALUE, UNDECODED, distinct
 from ..conditions import cut_for
 from ..confinement import confine
 from ..declared import Wanted, wanted_by_topic
@@ -62,6 +61,7 @@ from .overflow import (
     spooled,
     warning_of,
 )
+from .pipes import is_pipe, with_copied_pipes
 from .scopes import Column, columns_of
 from .short_names import ShortNames
 from .tables import (
@@ -74,6 +74,7 @@ from .tables import (
     topics_named,
     views_of_files,
 )
+from .times_in_text import TimeComparison, time_comparisons
 
 require_version("SQL", duckdb, extra="tables")
 
@@ -178,11 +179,12 @@ def query(
         all_versions=all_versions,
         accepts_loss=accepts_loss,
     )
-    if _reads_pipe(request):
-        request.late.forbid_restarts()
     widened: list[Operand] = []
     overflows: list[Overflow] = []
     with ExitStack() as stack:
+        if _reads_pipe(request):
+            request.late.forbid_restarts()
+            request = request._replace(text=with_copied_pipes(text, stack))
         while True:
             try:
                 rows = stack.enter_context(
@@ -234,8 +236,7 @@ def check_options(
 def _reads_pipe(request: Request) -> bool:
     """True if the query names a file that can be read only once."""
     names = [token.name for token in sql_text.tokens_of(request.text) if token.is_string]
-    paths = filter(os.path.exists, names if request.confined_bytes is None else ())
-    return any(not os.path.isfile(path) and not os.path.isdir(path) for path in paths)
+    return request.confined_bytes is None and any(map(is_pipe, names))
 
 
 @contextmanager
@@ -338,7 +339,7 @@ def _prepare(
 
     wanted = wanted_by_topic(short.in_types(request.types), read=names, topics=topics)
     json_names = sql_text.names_used_as_json(sql_text.tokens_of(text))
-    names_partition = any(token.name.lower() == PARTITION for token in sql_text.tokens_of(text))
+    names_partition = sql_text.names_partition(sql_text.tokens_of(text))
     way_to_accept = None if request.accepts_loss else "give `raftlog sql` the option --accept-loss"
     # Fix the end offsets of all topics before the first one is sampled.
     found = client.find_to_read(names, scans.warn)
@@ -394,6 +395,8 @@ def _prepare(
 
     described = {name: each for name, each in definitions.items() if each is not None}
     of_rows = {name: each for name, each in described.items() if name in latest_rows}
+    # PostgreSQL compares its own text as text, too.
+    scans.comparisons = dict.fromkeys(set(names) - set(of_rows), time_comparisons(tables.nodes))
     refuse_lacking_children(tables.nodes, of_rows)
     if zone := zone_of_databases(tables.nodes, described, latest_rows):
         database.execute("set TimeZone = ?", [zone]).fetchall()
@@ -528,6 +531,7 @@ class Scans(Events):
         self.may_lack_fields = False
         self.is_guessing = False  # A value after the sample of a topic may change its columns.
         self.operands = Operands()
+        self.comparisons: dict[str, Sequence[TimeComparison]] = {}  # By topic.
         self._open: list[Generator[pa.RecordBatch]] = []
         self._misfits: list[Misfits] = []
         self._failure: BaseException | None = None
@@ -655,6 +659,8 @@ class Scans(Events):
                 # leave out its row by mistake.
                 misfits.add(batch)
                 self.operands.add(table.topic.name, batch)
+                for comparison in self.comparisons.get(table.topic.name, ()):
+                    comparison.check(table.topic.name, batch)
                 self._completed += count_of(offsets)
                 self._progress(progress_of(table.topic, self._completed, self._total))
                 if not len(batch):

@@ -14,7 +14,7 @@ import duckdb
 
 from raftlog.clients.connection.errors import InvalidArgument
 
-from ..columns import HEADERS
+from ..columns import HEADERS, PARTITION
 
 HEADER_FUNCTION: Final = "raftlog_header"
 # The last header with a name counts, as in Kafka's `lastHeader`. A map or a struct that is named
@@ -170,6 +170,21 @@ def names_used_as_json(tokens: Sequence[Token]) -> frozenset[str]:
         elif token.text == "(" and JSON_FUNCTION.fullmatch(tokens[place - 1].text.lower()):
             names.add(tokens[_end_of_name(tokens, place + 1)].name.lower())
     return frozenset(names)
+
+
+def names_partition(tokens: Sequence[Token]) -> bool:
+    """True if a query names the column of the partition, other than to leave it out of a star."""
+    is_excluding = False
+    for before, token in pairwise(tokens):
+        if token.name.lower() == PARTITION and not is_excluding and not _is_exclude(before):
+            return True
+        if token.text in ("(", ")"):
+            is_excluding = _is_exclude(before)
+    return False
+
+
+def _is_exclude(token: Token) -> bool:
+    return token.text.lower() == "exclude"
 
 
 def as_written(column: str) -> str:
