@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 import pyarrow as pa
@@ -36,11 +37,11 @@ CONFIGS_AGE_S_MAX: Final = 60.0
 def first_ends_of(client: TableClient, topic: Topic) -> tuple[int, ...]:
     """Return the ends of the partitions, which a new job stores so that a restart knows them.
 
-    They are left out if the topic is known not to be compacted. Raises ClientError.
+    They are left out if the topic is known not to be compacted.
     """
-    configs = visible_configs(client.brokers, TOPIC, [topic.name], (POLICY,))[topic.name]
-    if "compact" not in configs.get(POLICY, "compact"):
-        return ()
+    with suppress(ClientError):  # The user may not see the configs.
+        if "compact" not in client.topic_configs(topic.name).get(POLICY, ""):
+            return ()
     return tuple(kept.stop for _, kept in sorted(topic.offsets.items()))
 
 
