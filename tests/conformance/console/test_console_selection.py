@@ -7,7 +7,7 @@ import json
 import re
 from codecs import BOM_UTF8
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 import pytest
 from command_line import TIMEOUT_S, Served, unique
@@ -16,10 +16,14 @@ from starlette.testclient import TestClient
 from zones import in_japan  # noqa: F401
 
 from raftlog import Admin, Record
+from raftlog.base.codes import Code
+from raftlog.base.text.display import printable
+from raftlog.clients.admin.queries import offsets as offset_queries
+from raftlog.clients.connection.errors import ClientError, Refused, Unreachable
 from raftlog.clients.connection.session import Session
 from raftlog.clients.records.record_reader import ranges
 from raftlog.ops.console import csv_files
-from raftlog.ops.console.pages import records
+from raftlog.ops.console.pages import exports, records
 from raftlog.ops.console.server import make_app
 from raftlog.ops.console.typed_times import parse_typed_time
 from tests.waiting import eventually
@@ -178,6 +182,7 @@ def test_the_time_limit_of_a_search_does_not_change_its_result(
     admin.produce(topic, old + new)
     matches = [(2, n) for n in range(60)] + [(n % 2, n // 2) for n in range(0, 7000, 101)]
     monkeypatch.setattr(records, "SEARCH_S", 0)
+    monkeypatch.setattr(exports, "SEARCH_S", 0)
 
     page = browser.get(f"{path}?text=match").text
     assert "has not finished" in page
@@ -229,12 +234,41 @@ def test_records_that_are_not_committed_are_marked(
 
 def test_spaces_are_a_part_of_a_key(browser: TestClient, admin: Admin) -> None:
     admin.create_topic(topic := unique("keys"), partitions=1)
-    keys = ["a", " a", "a ", " "]
+    keys = ["a", " a", "a ", " ", "\xa0a"]
     admin.produce(topic, [Record("v", key=key) for key in keys])
     for offset, key in enumerate(keys):
         page = browser.get(f"/topics/{topic}", params={"key": key}).text
         assert places_in(page) == [(0, offset)]
-        assert (f">{key}</q>" in page) == (key != "a")
+        assert (f">{printable(key)}</q>" in page) == (key != "a")
+
+
+@pytest.mark.parametrize(
+    "error", [Unreachable("frozen"), Refused(Code.LEADER_NOT_AVAILABLE, "no leader")]
+)
+def test_live_and_an_export_wait_for_a_leader_that_tells_no_offsets(
+    browser: TestClient, path: str, monkeypatch: pytest.MonkeyPatch, error: ClientError
+) -> None:
+    offsets_at = offset_queries.offsets_at
+    fails = iter([True, False, True])  # Live, the start of the export, and its first chunk.
+
+    def unreliable(*arguments: Any, **options: Any) -> object:
+        found = offsets_at(*arguments, **options)
+        return dict.fromkeys(found, error) if next(fails, False) else found
+
+    monkeypatch.setattr(offset_queries, "offsets_at", unreliable)
+    # After a status below 500, `records.js` would stop.
+    assert browser.get(f"{path}/newer?after=0.0").status_code == 503
+    assert exported(browser, path, "") == [*range(COUNT)]
+
+
+def test_a_deleted_offset_gets_a_note(browser: TestClient, admin: Admin) -> None:
+    admin.create_topic(topic := unique("deleted"), partitions=1, configs=FOR_EVER)
+    admin.produce(topic, [Record("v", timestamp_ms=NOON_MS + n) for n in range(10)])
+    admin.delete_records({(topic, 0): 4})
+    page = browser.get(f"/topics/{topic}?offset=2").text
+    assert f"offset 2 was deleted in {topic}-0; beginning at the start, offset 4" in page
+    for query in ("offset=4", "offset=99", "offset=5&after=0.7", f"offset=5&from={NOON_MS + 7}"):
+        assert "was deleted" not in browser.get(f"/topics/{topic}?{query}").raise_for_status().text
 
 
 @pytest.mark.usefixtures("in_japan")

@@ -33,12 +33,8 @@ TIME_CHARS_MAX: Final = 80
 # The usual form of a time. Java and Go add the name of the zone after its offset.
 ISO_TIME: Final = re.compile(
     r"\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,6}(\d*))?)?"
-    r"(?:Z|[+-]\d\d:\d\d(?:\[[\w/+-]+\])?| [+-]\d{4} [\w+-]+)?)?",
+    r"(?:Z|[+-]\d\d(?::?\d\d)?(?:\[[\w/+-]+\])?| [+-]\d{4} [\w+-]+)?)?",
     re.ASCII,
-)
-# The forms of PostgreSQL, of `strftime` and of Python's logging.
-OTHER_TIME: Final = re.compile(
-    r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d(?::\d\d(?:[.,]\d+)?)? ?(?:Z|UTC|[+-]\d\d(?::?\d\d)?)?", re.ASCII
 )
 DIGIT: Final = re.compile(r"\d")
 ZONE_NAME: Final = re.compile(r"\[.*|(?<=[+-]\d{4}) .*")
@@ -152,7 +148,7 @@ class Operand:
 
 def is_time(found: Any) -> bool:
     """True for a string that is clearly a date, with or without a time of day."""
-    return isinstance(found, str) and bool(ISO_TIME.fullmatch(found) or OTHER_TIME.fullmatch(found))
+    return isinstance(found, str) and ISO_TIME.fullmatch(found) is not None
 
 
 def _order(found: Any, wanted: Any) -> int:

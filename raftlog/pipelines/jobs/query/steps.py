@@ -262,7 +262,8 @@ class ContinuousQuery:
             position = position.with_facts(first_ends=first_ends_of(client, topic))
         self._check_definition(topic)
         types = self._wider_types or position.facts.types
-        source = self._source = Source(client, topic, query, options, signals.warn, types)
+        named = self._output.named
+        source = self._source = Source(client, topic, query, options, signals.warn, types, named)
         position = self._output.prepare(
             topic, position, is_text=source.is_text, guessed=source.guessed
         )
