@@ -154,6 +154,10 @@ def make_options(
         raise InvalidArgument(
             f"scenario {scenario.name} needs your program; see `raftlog docs own-service`"
         )
+    if own is not None and LOSS in scenario.expect:
+        raise InvalidArgument(
+            f"in the scenario {scenario.name} the cluster loses records, so it can't test a program"
+        )
     _check_scenario(scenario, nodes=nodes, in_namespaces=in_namespaces, upgrade_from=upgrade_from)
     check_fit(scenario, nodes=nodes, copies=copies or scenario.copies)
     return replace(

@@ -149,7 +149,8 @@ class ChaosRun:
         self._program_faults: ProgramFaults | None = None
         self._tap = None
         if program is not None:
-            self._tap = Tap(Traffic(program.input, self.timeline.now_s), self.timeline.now_s)
+            traffic = Traffic(program.input, self.timeline.now_s, program.output)
+            self._tap = Tap(traffic, self.timeline.now_s)
 
     def run(self) -> Outcome:
         """Carry out the run, and stop all of its processes.
@@ -734,6 +735,7 @@ class ChaosRun:
             if not self.timeline.faults:
                 self._add_problems(["no fault has met the program, so it was not tested"])
             program = self._trial.conclude()
+            self._add_problems(self._trial.final_problems)
         self.log("stopping the clients")
         self._add_problems(self.fleet.stop(self.sleep))
         self.log("reading all partitions from the beginning")

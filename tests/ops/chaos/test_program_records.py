@@ -26,7 +26,7 @@ from raftlog.ops.chaos.program.plan import ONE_WORD, Program
 from raftlog.ops.chaos.program.traffic import Commit, Traffic
 from raftlog.ops.chaos.program.verdict import examples_of
 from raftlog.ops.chaos.scenario_keys import PROGRAM_KEYS
-from raftlog.ops.chaos.timeline import Band, Fault
+from raftlog.ops.chaos.timeline import PROGRAM_LANE, REQUESTS_LANE, Band, Fault
 
 PIPE = {"input": "orders", "output": "invoices"}
 
@@ -100,7 +100,9 @@ def test_a_cause_needs_evidence(finding, kind, facts, cause):
         setattr(traffic, name, value)
     faults = [
         Fault("earlier", Band("program", "down", "", 1.0, 2.0)),
-        Fault("this", Band("program", kind, "", 12.0, 12.8)),
+        Fault(
+            "this", Band(PROGRAM_LANE if kind == "down" else REQUESTS_LANE, kind, "", 12.0, 12.8)
+        ),
         Fault("later", Band("program", "down", "", 20.0, 21.0)),
     ]
     (bad,) = examples_of([finding, finding], Program(**PIPE), faults, traffic)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -24,7 +23,8 @@ SIZE_CONFIG: Final = "max.message.bytes"
 SPREAD_S: Final = 0.5  # The cluster knows of a new config, or of a closed connection, after this.
 AWAKE_S: Final = 2.0  # The time in which a frozen instance finishes what it was doing.
 POLL_S: Final = 0.1
-FIRST_COMMIT_S: Final = 10.0  # Clients commit every five seconds by default.
+FIRST_COMMIT_S: Final = 35.0  # Kafka Streams commits every 30 s by default.
+REQUEST_TIMEOUT_S: Final = 60.0  # A program that works in batches may be silent for this long.
 
 
 class Inapplicable(ClientError):
@@ -54,6 +54,7 @@ class ProgramFaults:
         self.proofs = Proofs(sleep)
         self._paused: list[Instance] = []
         self._is_refusing = False
+        self._has_awaited_commit = False
 
     def coordinator(self, role: str) -> int:
         """Return the node that coordinates the program's group, or its transactions."""
@@ -98,22 +99,29 @@ class ProgramFaults:
 
     def _require_commits(self) -> None:
         traffic = self._traffic
-        deadline_s = time.monotonic() + FIRST_COMMIT_S
-        while traffic.groups and not traffic.commit_times_s and time.monotonic() < deadline_s:
-            self._sleep(POLL_S)
+        if traffic.groups and not self._has_awaited_commit:
+            self._has_awaited_commit = True
+            self._trial.wait(lambda: bool(traffic.commit_times_s), FIRST_COMMIT_S)
         self._require(bool(traffic.commit_times_s), "commits no offsets")
 
     def _hold(self, kind: Held, *, otherwise: str) -> None:
         count = self._tap.held_count
         self._tap.holding = kind
-        self.proofs.require(lambda: self._tap.held_count > count, otherwise=otherwise)
+        self._await_request(lambda: self._tap.held_count > count, otherwise=otherwise)
+
+    def _await_request(self, has_come: Callable[[], bool], *, otherwise: str) -> None:
+        """Wait for the request of the program that proves a fault."""
+        self._trial.wait(lambda: has_come() or self._trial.is_finished, REQUEST_TIMEOUT_S)
+        if self._trial.is_finished and not has_come():
+            raise Inapplicable("the program has finished")
+        self.proofs.require(has_come, otherwise=otherwise)
 
     def do_drop_answer(self) -> None:
         """Store the program's next write, but close its connection before the answer."""
         self._require(bool(self._traffic.acks - {"0"}), "waits for no answer to a write")
         self._record(REQUESTS_LANE, "dropped", "dropped the answer to a write of the program")
         self._tap.drops_answer = True
-        self.proofs.require(
+        self._await_request(
             lambda: not self._tap.drops_answer,
             otherwise="the program has sent no write whose answer could be dropped",
         )
@@ -131,7 +139,7 @@ class ProgramFaults:
         self._trial.may_end = self._is_refusing = True
         self._record(REQUESTS_LANE, "refused", f"made {topic} refuse the program's writes")
         connect(ConfigAdmin, self._brokers).alter_configs("topic", topic, configs={SIZE_CONFIG: 1})
-        self.proofs.require(
+        self._await_request(
             lambda: len(self._traffic.refusal_times_s) > count,
             otherwise=f"{topic} has refused no write",
         )
@@ -183,16 +191,18 @@ class ProgramFaults:
         """
         self._require_process()
         self._require(bool(self._traffic.groups), "has no group")
+        # A program that chooses its partitions itself may commit to a group without joining it.
+        self._require(bool(self._traffic.takeover_count), "does not join its group")
         self._trial.may_end = True
-        count = self._traffic.new_member_count
+        count = self._traffic.takeover_count
         self._instances.start()
         second = self._instances.running[-1]
         self._record(PROGRAM_LANE, "twice", "started a second instance of the program")
-        self.proofs.require(
-            lambda: self._traffic.new_member_count > count or second not in self._instances.running,
+        self._await_request(
+            lambda: self._traffic.takeover_count > count or second not in self._instances.running,
             otherwise="the second instance has not joined the group",
         )
-        if self._traffic.new_member_count == count and second not in self._instances.running:
+        if self._traffic.takeover_count == count and second not in self._instances.running:
             raise Inapplicable("a second instance of the program has ended at once")
 
     def do_repair_program(self) -> None:

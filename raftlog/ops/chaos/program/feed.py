@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -22,6 +22,10 @@ from .ledger import Expected
 EXAMPLES_MAX: Final = 100  # Each is tried twice before the first fault.
 DEFAULT_FIELD: Final = "id"
 BURST_S: Final = 1.0  # After a pause, the feed makes up for at most this time.
+# A program that is far behind still gets a few records. It may have skipped all earlier ones.
+TRICKLE_PAUSE_S: Final = 1.0
+# Otherwise a counter of the program, such as the primary key of a table, would pass for the ids.
+NUMBER_GAP: Final = 10_000
 
 
 class Examples:
@@ -67,6 +71,16 @@ def _with(document: Any, field: str, number: int) -> dict[str, Any]:
     return document | {field: str(number) if isinstance(document.get(field), str) else number}
 
 
+def first_number_after(ids: Iterable[str | None]) -> int:
+    """Return the number of the first record. A database may have these ids from an earlier run."""
+    return NUMBER_GAP + 1 + max((int(each) for each in ids if each and each.isdecimal()), default=0)
+
+
+def partition_of(index: int, *, example_count: int) -> int:
+    """Spread the records of each example evenly, because a filter may keep only one example."""
+    return sum(divmod(index, example_count)) % PARTITIONS
+
+
 class Feed:
     """Call `send` often, and `close` at the end."""
 
@@ -90,27 +104,29 @@ class Feed:
         self._examples = examples
         self._first_number = first_number
         self._pause_s = 1 / rate_per_s
-        self._rng = random.Random(seed)
+        self._partitions = random.Random(seed).sample(range(PARTITIONS), PARTITIONS)
         self._now_s = now_s
         self._due_s = time.monotonic()
         self.sent_count = 0
         self.records: list[Expected] = []  # The acknowledged ones.
 
     def send(self, *, count_max: float) -> None:
-        """Write the records that are due, up to `count_max` in all, and take acknowledgements."""
+        """Write the records that are due, slowly beyond `count_max`, and take acknowledgements."""
         self._due_s = max(self._due_s, time.monotonic() - BURST_S)
-        while self._due_s <= time.monotonic() and self.sent_count < count_max:
+        while self._due_s <= time.monotonic():
             number = self._first_number + self.sent_count
             example = self.sent_count % len(self._examples)
+            place = partition_of(self.sent_count, example_count=len(self._examples))
             self._producer.produce(
                 self._topic,
                 key=str(number),
                 value=self._examples.value(example, number),
-                partition=self._rng.randrange(PARTITIONS),
+                partition=self._partitions[place],
                 on_delivery=partial(self._note, str(number), example),
             )
             self.sent_count += 1
-            self._due_s += self._pause_s
+            is_ahead = self.sent_count >= count_max
+            self._due_s += max(self._pause_s, TRICKLE_PAUSE_S if is_ahead else 0)
         self._producer.poll(0)
 
     def _note(self, id_: str, example: int, error: object, sent: Any) -> None:

@@ -106,7 +106,8 @@ class Tap:
                 _, response = decode_response(api_key, version, frame)
                 self.traffic.note_response(api_key, request, response)
                 is_stored = api_key in (ApiKey.PRODUCE, *COMMITS) and not any(errors_of(response))
-                if is_stored and api_key == ApiKey.PRODUCE and self.drops_answer:
+                is_result = api_key == ApiKey.PRODUCE and self.traffic.results_in(request)
+                if is_stored and is_result and self.drops_answer:
                     self.drops_answer = False
                     self.traffic.drop_times_s.append(self._now_s())
                     return

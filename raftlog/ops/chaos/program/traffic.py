@@ -18,9 +18,8 @@ OF_MEMBERS: Final = frozenset(
         ApiKey.STREAMS_GROUP_HEARTBEAT,
     }
 )
-WATCHED: Final = (
-    COMMITS | OF_MEMBERS | {ApiKey.PRODUCE, ApiKey.METADATA, ApiKey.END_TXN, ApiKey.HEARTBEAT}
-)
+OF_PRODUCERS: Final = frozenset({ApiKey.INIT_PRODUCER_ID, ApiKey.PRODUCE, ApiKey.END_TXN})
+WATCHED: Final = COMMITS | OF_MEMBERS | OF_PRODUCERS | {ApiKey.METADATA, ApiKey.HEARTBEAT}
 ACKS: Final = {-1: "all", 0: "0", 1: "1"}
 
 
@@ -32,17 +31,22 @@ class Commit(NamedTuple):
 class Traffic:
     """The tap calls `note_request` and `note_response` with the messages of the WATCHED APIs."""
 
-    def __init__(self, input_topic: str | None, now_s: Callable[[], float]) -> None:
+    def __init__(
+        self, input_topic: str | None, now_s: Callable[[], float], output_topic: str | None = None
+    ) -> None:
         self._input = input_topic
+        self._output = output_topic
         self._now_s = now_s
         self._topic_names: dict[Any, str] = {}  # By id.
-        self._in_transactions: dict[str, dict[int, int]] = defaultdict(dict)
+        # By producer id and epoch, so that the offsets of a dead instance never count.
+        self._in_transactions: dict[tuple[int, int], dict[int, int]] = defaultdict(dict)
         # Each of these is replaced, and not changed, because another thread reads it.
         self.acks: frozenset[str] = frozenset()
-        self.written_topics: frozenset[str] = frozenset()
+        self.written_topics: dict[str, float] = {}  # With the time of the first write.
         self.groups: frozenset[str] = frozenset()
         self.transactional_ids: frozenset[str] = frozenset()
-        self.new_member_count = 0
+        self._new_member_count = 0
+        self._fencing_count = 0
         self.has_connected = False
         self.has_other_protocol = False
         self.has_plain_writes = False  # Some writes were not idempotent.
@@ -51,22 +55,37 @@ class Traffic:
         self.refusal_times_s: list[float] = []  # Writes that were too large. No client retries.
         self.drop_times_s: list[float] = []  # Writes that were stored, and whose answer was lost.
 
+    @property
+    def takeover_count(self) -> int:
+        """How often an instance has joined a group, or else has claimed a transactional id."""
+        return self._new_member_count or self._fencing_count
+
     def note_request(self, api_key: int, request: Any) -> None:
         if api_key in COMMITS | OF_MEMBERS:
             self.groups |= {request.group_id}
         if api_key in OF_MEMBERS:
             # A classic member first asks for an id. The others begin with the epoch 0.
             is_new = not request.member_id or getattr(request, "member_epoch", None) == 0
-            self.new_member_count += is_new
+            self._new_member_count += is_new
+        if api_key == ApiKey.INIT_PRODUCER_ID and request.transactional_id:
+            self._fencing_count += 1
         if api_key != ApiKey.PRODUCE:
             return
-        self.acks |= {ACKS.get(request.acks, str(request.acks))}
         self.transactional_ids |= {getattr(request, "transactional_id", None) or ""} - {""}
         for topic in request.topic_data:
-            self.written_topics |= {self._name_of(topic)}
+            self.written_topics = {self._name_of(topic): self._now_s()} | self.written_topics
+        for topic in self.results_in(request):
+            self.acks |= {ACKS.get(request.acks, str(request.acks))}
             for partition in topic.partition_data:
                 headers = iterate_headers(partition.records or b"")
                 self.has_plain_writes |= any(header.producer_id < 0 for _, header in headers)
+
+    def results_in(self, write: Any) -> list[Any]:
+        """Return the part of a write that goes to the output. Without an output, that is all.
+
+        Other writes, such as metrics, say nothing about how the program treats its results.
+        """
+        return [each for each in write.topic_data if self._output in (None, self._name_of(each))]
 
     def note_response(self, api_key: int, request: Any, response: Any) -> None:
         if api_key == ApiKey.METADATA:
@@ -78,9 +97,10 @@ class Traffic:
         elif api_key == ApiKey.OFFSET_COMMIT and not any(errors_of(response)):
             self._note_commit(dict(self._offsets_in(request)))
         elif api_key == ApiKey.TXN_OFFSET_COMMIT and not any(errors_of(response)):
-            self._in_transactions[request.transactional_id].update(self._offsets_in(request))
+            offsets = self._in_transactions[request.producer_id, request.producer_epoch]
+            offsets.update(self._offsets_in(request))
         elif api_key == ApiKey.END_TXN and not response.error_code:
-            offsets = self._in_transactions.pop(request.transactional_id, {})
+            offsets = self._in_transactions.pop((request.producer_id, request.producer_epoch), {})
             self._note_commit(offsets if request.committed else {})
 
     def _note_commit(self, offsets: dict[int, int]) -> None:

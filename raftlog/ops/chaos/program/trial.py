@@ -24,9 +24,19 @@ from raftlog.clients.connection.errors import ClientError
 from ..roles import PARTITIONS
 from ..timeline import PROGRAM_LANE, Fault, Timeline
 from .arrivals import OutputTopic, PrintedIds, Query, fields_with
-from .feed import Examples, Feed
+from .feed import Examples, Feed, first_number_after
 from .instances import Instance, Instances, with_last_lines
-from .ledger import Arrival, Expected, copies_by_example, findings_in
+from .ledger import (
+    LOST,
+    Arrival,
+    Expected,
+    Finding,
+    copies_by_example,
+    findings_in,
+    log_words,
+    missing_in,
+    reused_ids,
+)
 from .plan import ONE_WORD, Program
 from .tap import Tap
 from .verdict import KINDS, ProgramVerdict, examples_of, failing_kinds, longest_gap_s
@@ -35,12 +45,14 @@ TICK_S: Final = 0.1
 START_TIMEOUT_S: Final = 60.0
 BY_HAND_TIMEOUT_S: Final = 600.0
 WRONG_IDS_S: Final = 10.0  # After this long with results that all have other ids, the run ends.
+OTHER_LINES_MAX: Final = 5  # The command of --arrived may print a heading before any result.
 # The program may wait for a session of 45 s and for a transaction of 60 s.
 CONTINUE_TIMEOUT_S: Final = 120.0
 STRAGGLERS_S: Final = 10.0  # A missing record may still come this long after later ones.
+UNCOMMITTED_S: Final = 45.0  # The same without a commit. A share group locks a record for 30 s.
 CALM_RECORDS_MIN: Final = 60
 CALM_S_MIN: Final = 3.0
-# The feed pauses while the program is this far behind. Otherwise a slow one would never catch up.
+# The feed slows down while the program is this far behind, so that a slow one can catch up.
 BACKLOG_MIN: Final = 300
 RESTART_PAUSE_S: Final = 1.0
 ENDS_MAX: Final = 3
@@ -71,6 +83,7 @@ class Trial:
         self.instances = Instances(program.command, servers=servers, directory=directory)
         self.may_end = False  # True while a fault gives the program a good reason to end.
         self.not_tested: list[str] = []
+        self.final_problems: list[str] = []  # Those that `conclude` has found.
         self._traffic = tap.traffic
         self._timeline = timeline
         self._brokers = brokers
@@ -108,14 +121,11 @@ class Trial:
             self._printed.take(program.printed)  # These lines are from an earlier run.
         examples = Examples(program.examples, program.id)
         if program.input is not None:
-            # A database may have the ids of an earlier run.
-            earlier = (each.id or "" for each in self._arrivals())
-            first_number = 1 + max((int(each) for each in earlier if each.isdecimal()), default=0)
             self._feed = Feed(
                 own_servers,
                 program.input,
                 examples,
-                first_number=first_number,
+                first_number=first_number_after(each.id for each in self._arrivals()),
                 rate_per_s=rate_per_s,
                 seed=seed,
                 now_s=now_s,
@@ -137,7 +147,7 @@ class Trial:
         timeout_s = START_TIMEOUT_S if self.program.command else BY_HAND_TIMEOUT_S
         deadline_s = time.monotonic() + timeout_s
         wrong_since_s = math.inf
-        earlier_count = len(self._arrivals())
+        earlier_count = len(self._arrivals()) + OTHER_LINES_MAX
         while not self._has_results_after(0):
             has_only_other_ids = len(self._arrivals()) > earlier_count and not self._reached_count
             wrong_since_s = min(wrong_since_s, time.monotonic()) if has_only_other_ids else math.inf
@@ -172,9 +182,12 @@ class Trial:
                 f"({printed}); --id names the field that gets them in the input"
             )
         if self._reached_count:
-            return f"the program has not read all {PARTITIONS} partitions of {program.input}"
+            return (
+                f"the program has not read all {PARTITIONS} partitions of {program.input}. "
+                "If it is slow, give a lower --rate"
+            )
         if not results.arrivals:
-            others = sorted(traffic.written_topics - {program.output})
+            others = sorted(traffic.written_topics.keys() - {program.output})
             instead = f", but to {' and '.join(others)}" if others else ""
             return f"the program has committed no record to {program.output}{instead}"
 
@@ -192,15 +205,22 @@ class Trial:
         first = self._first_checked = len(self._expected)
         count = 1 if self._feed is None else max(CALM_RECORDS_MIN, 2 * example_count)
         self._sleep(CALM_S_MIN)
-        self._wait(lambda: len(self._expected) >= first + count, CONTINUE_TIMEOUT_S)
+        self.wait(lambda: len(self._expected) >= first + count, CONTINUE_TIMEOUT_S)
         calm = self._expected[first:]
         if not calm or not self._continues():
             raise ClientError(self._with_last_lines("the program has stopped without any fault"))
-        self._wait(lambda: not self._missing(calm), STRAGGLERS_S)
 
-        copies = copies_by_example(calm, self._arrivals())
-        if self._feed is None:  # A producer may write the same id several times.
-            copies = {0: {min(1, each) for each in copies[0]}}
+        def copies_so_far() -> dict[int, set[int]]:
+            copies = copies_by_example(calm, self._arrivals())
+            # A producer may write the same id several times.
+            return {0: {min(1, each) for each in copies[0]}} if self._feed is None else copies
+
+        self._wait_for_records(
+            lambda: all(len(each) == 1 and any(each) for each in copies_so_far().values()),
+            count=first + len(calm),
+            timeout_s=STRAGGLERS_S,
+        )
+        copies = copies_so_far()
         if any(len(each) > 1 for each in copies.values()) or not any(map(max, copies.values())):
             raise ClientError(self._why_unsteady(calm))
         self._copies = {example: max(each) for example, each in copies.items()}
@@ -278,11 +298,14 @@ class Trial:
         """Start the program in place of one that has ended, without waiting for its timeouts."""
         self._restart_s = None
         self.expire_sessions()
+        self._abort_transactions()
+        self.instances.start()
+        self._log("started the program again")
+
+    def _abort_transactions(self) -> None:
         for name in self._traffic.transactional_ids:
             with suppress(ClientError):  # It has no open transaction.
                 connect(TransactionAdmin, self._brokers).abort_transaction(name)
-        self.instances.start()
-        self._log("started the program again")
 
     def expire_sessions(self, *, spared: Collection[str] = ()) -> None:
         """Remove the program's members from its groups, as their session timeout would later."""
@@ -306,6 +329,8 @@ class Trial:
         problem = (
             f"the program has not continued within {CONTINUE_TIMEOUT_S:.0f} s after the repair"
         )
+        if isinstance(self._results, Query) and self._results.failure is not None:
+            return self._results.failure
         if self._traffic.transactional_ids:
             problem += "; `raftlog docs clients` has known causes for transactions that hang"
         return self._with_last_lines(problem)
@@ -313,9 +338,33 @@ class Trial:
     def _continues(self) -> bool:
         # If the program has lost its whole backlog, only further records can show that it works.
         count = self._awaited_count = len(self._expected)
-        return self._wait(
-            lambda: self.is_finished or self._has_results_after(count), CONTINUE_TIMEOUT_S
+        self._has_results_after(0)
+        if self._feed is not None and (behind := count - self._reached_count) > BACKLOG_MIN / 2:
+            self._log(f"the program is {behind:,} records behind; a slow one needs a lower --rate")
+        return self._wait_for_records(
+            lambda: self.is_finished or self._has_results_after(count),
+            count=count + int(self._backlog_max),
+            timeout_s=CONTINUE_TIMEOUT_S,
         )
+
+    def _wait_for_records(
+        self, condition: Callable[[], bool], *, count: int, timeout_s: float
+    ) -> bool:
+        """Like `wait`, but the time begins again whenever one of the first `count` records arrives.
+
+        So a slow program gets the time that it needs, and one with a stuck partition does not.
+        """
+        arrived_count = -1
+        deadline_s = math.inf
+        while not condition():
+            records = self._expected[:count]
+            if (now_count := len(records) - len(self._missing(records))) > arrived_count:
+                arrived_count = now_count
+                deadline_s = time.monotonic() + timeout_s
+            if time.monotonic() >= deadline_s:
+                return False
+            self._sleep(TICK_S)
+        return True
 
     def _has_results_after(self, count: int) -> bool:
         """True if each partition has a record after the first `count` that has arrived."""
@@ -331,10 +380,10 @@ class Trial:
         return list(self._results.arrivals)
 
     def _missing(self, records: Sequence[Expected]) -> list[Expected]:
-        ids = {each.id for each in self._arrivals()}
-        return [each for each in records if each.id not in ids]
+        return missing_in(records, self._arrivals())
 
-    def _wait(self, condition: Callable[[], bool], timeout_s: float) -> bool:
+    def wait(self, condition: Callable[[], bool], timeout_s: float) -> bool:
+        """Return True as soon as the condition is met, or False after this time."""
         deadline_s = time.monotonic() + timeout_s
         while not (is_met := condition()) and time.monotonic() < deadline_s:
             self._sleep(TICK_S)
@@ -349,11 +398,16 @@ class Trial:
     def conclude(self) -> ProgramVerdict:
         """Let the program finish its records, stop it, and check them."""
         program = self.program
-        checked = self._checked_records()
-        self._wait(lambda: not self._missing(checked), STRAGGLERS_S)
+        count = len(self._expected)
+        if not self._has_stalled and (problem := self.await_recovery()) is not None:
+            self.final_problems.append(problem)
+        checked = self._checked_records(count)
+        self._await_stragglers(checked, count=count)
         self._log("stopping the program" if program.command else "you can stop your program now")
         self._restart_s = None
         self.instances.stop(self.instances.running, self._sleep)
+        if program.command:
+            self._abort_transactions()  # An open one hides the committed results behind it.
         if isinstance(self._results, Query):
             self._results.refresh(is_forced=True)
             if self._results.failure is not None:
@@ -361,12 +415,15 @@ class Trial:
         elif self._missing(checked):
             self._sleep(CALM_S_MIN)  # It may have written them while it stopped.
         arrivals = list(self._results.arrivals)
+        if program.arrived and program.in_order:
+            self.note("the order is that in which the command of --arrived prints the ids")
 
         due = self._due_among(checked, arrivals)
         if len(due) < len(checked):
             unread = counted(len(checked) - len(due), "record")
             self.not_tested.append(f"{unread} that the program has not reached")
-        findings = findings_in(due, arrivals)
+        find = self._findings_of_producer if program.is_producer else findings_in
+        findings = find(due, arrivals)
         timeline = self._timeline
         times_s = [each.at_s for each in arrivals if each.at_s is not None]
         started = self.instances.started
@@ -388,12 +445,49 @@ class Trial:
             last_lines=tuple(started[-1].last_lines()) if started else (),
         )
 
-    def _checked_records(self) -> list[Expected]:
-        """Return each record as often as it should arrive. Call it after the last round."""
-        records = self._expected[self._first_checked :]
-        if not self._has_stalled:
-            self._continues()
+    def _checked_records(self, count: int) -> list[Expected]:
+        """Return each checked record among the first `count`, as often as it should arrive."""
+        records = self._expected[self._first_checked : count]
+        if self.program.is_producer and self.program.pattern is None:
+            words = log_words(self._expected, self._arrivals(), start_count=self._first_checked)
+            if printed := [each.id for each in records if each.id in words]:
+                self.not_tested.append(f"printed words that are no ids, such as {printed[0]!r}")
+            records = [each for each in records if each.id not in words]
         return [each for each in records for _ in range(self._copies[each.example])]
+
+    def _await_stragglers(self, checked: Sequence[Expected], *, count: int) -> None:
+        traffic = self._traffic
+
+        def are_all_committed() -> bool:
+            missing = (each for each in self._missing(checked) if each.offset is not None)
+            return all(
+                traffic.first_commit_after(each.partition, each.offset or 0) for each in missing
+            )
+
+        if traffic.groups and not self._has_stalled:
+            self._wait_for_records(are_all_committed, count=count, timeout_s=UNCOMMITTED_S)
+        self._wait_for_records(
+            lambda: not self._missing(checked), count=count, timeout_s=STRAGGLERS_S
+        )
+
+    def _findings_of_producer(
+        self, checked: Sequence[Expected], arrivals: Sequence[Arrival]
+    ) -> list[Finding]:
+        """Check only for loss where an id stands for several records."""
+        reused = set(reused_ids(self._expected)).intersection(each.id for each in checked)
+        if not reused:
+            return findings_in(checked, arrivals)
+        text = (
+            f"the program has printed {counted(len(reused), 'id')} more than once, such as "
+            f"{min(reused)!r}; give each record an id of its own"
+        )
+        self.not_tested.append(f"repeats, order and a loss behind a repeat, because {text}")
+        if self.program.exactly_once or self.program.in_order:
+            self.final_problems.append(f"repeats and order can't be checked, because {text}")
+        # The records of the start have arrived too, and must not stand in for lost ones.
+        early = [each for each in self._expected[: self._first_checked] if each.id in reused]
+        findings = findings_in([*early, *checked], arrivals)
+        return [each for each in findings if each.kind == LOST or each.record.id not in reused]
 
     def _due_among(self, records: list[Expected], arrivals: Sequence[Arrival]) -> list[Expected]:
         """Leave out the records that a stuck program has not passed. They are not lost."""

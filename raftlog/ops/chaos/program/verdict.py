@@ -10,17 +10,17 @@ from typing import Final, NamedTuple
 
 from raftlog.base.text.display import counted
 
-from ..timeline import Fault
+from ..timeline import PROGRAM_LANE, Fault
 from .ledger import LOST, REORDERED, REPEATED, Finding
 from .plan import Program
 from .traffic import Traffic
 
 KINDS: Final = (LOST, REPEATED, REORDERED)
-# After these kinds of faults, another instance continues from the committed offsets.
-TAKEOVERS: Final = frozenset({"down", "paused", "twice", "died"})
 VALUE_CHARACTERS_MAX: Final = 200
 REPORT_S: Final = 1.0  # A producer prints an id within this time after the answer to its write.
 RETRY_S: Final = 5.0  # A client sends a write again within this time after it has lost the answer.
+OVERTAKING_S: Final = 1.0  # A record may still be on its way this long after later ones arrived.
+AFTERMATH_S: Final = 10.0  # A program may still be starting or connecting this long after a fault.
 
 
 class BadRecord(NamedTuple):
@@ -104,7 +104,12 @@ def _fault_of(finding: Finding, faults: Sequence[Fault]) -> Fault | None:
     """Return the last fault before a wrong arrival, or else the first that the record has met."""
     if finding.arrival is not None and (at_s := finding.arrival.at_s) is not None:
         return next((each for each in reversed(faults) if each.outage.start_s <= at_s), None)
-    return next((each for each in faults if _end_s(each) >= finding.record.at_s), None)
+    # A fault that came after the program had passed the record has nothing to do with it.
+    begun = [each for each in faults if each.outage.start_s <= finding.passed_s + OVERTAKING_S]
+    written_s = finding.record.at_s
+    met = [each for each in begun if _end_s(each) >= written_s]
+    recent = [each for each in reversed(begun) if _end_s(each) + AFTERMATH_S >= written_s]
+    return next(iter(met + recent), None)
 
 
 def _end_s(fault: Fault) -> float:
@@ -144,8 +149,16 @@ def _explain_loss(
     if fault is None:
         return evidence, None
     if any(min(unheeded_s) <= at_s <= max(unheeded_s) for at_s in traffic.refusal_times_s):
+        since_s = traffic.refusal_times_s[0]
+        if others := [name for name, at_s in traffic.written_topics.items() if at_s > since_s]:
+            written = f"the program began to write to {others[0]}, which the run does not read"
+            return f"the broker refused a write, {written}, and then {evidence}", None
         cause = "the program continues after a write has failed; check each delivery"
         return f"the broker refused a write, and then {evidence}", cause
+    is_crash = (fault.outage.lane, fault.outage.kind) == (PROGRAM_LANE, "down")
+    if is_crash and record.offset is not None and unheeded_s[1] > fault.outage.start_s:
+        # The new instance may never have read the record.
+        return f"{evidence}, after its new start", None
     if "0" in traffic.acks:
         return evidence, "with acks=0, the program can't know whether a write has arrived"
     return evidence, f"the program {done}"
@@ -165,7 +178,8 @@ def _explain_arrival(
     if traffic.has_plain_writes and any(since_s <= each <= at_s for each in traffic.drop_times_s):
         cause = "the program retries writes without idempotence; set enable.idempotence=true"
         return f"{evidence}, after the answer to a write was lost", cause
-    if finding.kind == REORDERED or record.offset is None or fault.outage.kind not in TAKEOVERS:
+    is_takeover = fault.outage.lane == PROGRAM_LANE and record.at_s <= _end_s(fault)
+    if finding.kind == REORDERED or record.offset is None or not is_takeover:
         return evidence, None
     commit = traffic.first_commit_after(record.partition, record.offset)
     if traffic.transactional_ids or (commit is not None and commit.at_s < fault.outage.start_s):
