@@ -339,7 +339,7 @@ class Trial:
         # If the program has lost its whole backlog, only further records can show that it works.
         count = self._awaited_count = len(self._expected)
         self._has_results_after(0)
-        if self._feed is not None and (behind := count - self._reached_count) > BACKLOG_MIN / 2:
+        if self._feed is not None and (behind := count - self._reached_count) >= BACKLOG_MIN:
             self._log(f"the program is {behind:,} records behind; a slow one needs a lower --rate")
         return self._wait_for_records(
             lambda: self.is_finished or self._has_results_after(count),
