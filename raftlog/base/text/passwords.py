@@ -31,12 +31,14 @@ _IN_URL: Final = r"(?s)((?:^|://)[^/:\[]*:)(?!//)((?:(?!://).)+)(?=@)"
 # Libraries split a URL at these characters, also within a password that does not escape them.
 _DELIMITERS: Final = r"[\s/\\?#@:,\[\]]+"
 # Secrets that are known by their form: tokens in an HTTP header or a URL, the logins of curl and
-# MySQL, and private keys.
+# MySQL, and private keys. SQLAlchemy's list of parameters has no names, so any may be a secret.
 _FORMS: Final = (
     r"\b(Bearer )([\w.~+/=-]{16,})",
     r"\b(Basic )(?![A-Za-z][a-z]*+\b)([A-Za-z0-9+/]{8,}+=*)",
     r"""((?<![\w-])(?:-u|--user)(?:[= ]|', ')['"]?[\w.@-]{1,100}:)([^\s'"]+)""",
     r"""(?i)\b(identified by \\?['"])([^'"]+)""",
+    r"""(\b(?:mysql|mariadb)[\w-]{0,20}['"]?,? [^\n]{0,300}?(?<![\w-])-p)([^\s'"]+|'[^']+')""",
+    r"(\[parameters: )([\[(][^\n]*)(?=\])",
     r"(https?://)([\w.~%-]{16,}+)(?=@)",
     r"(?s)(-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----)(.*?)(?=-----END |\Z)",
 )

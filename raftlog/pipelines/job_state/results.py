@@ -28,6 +28,8 @@ from raftlog.clients.records.record_reader.reader import (
 )
 
 from .owners import group_kind
+from .positions import Loss, Position, check
+from .sources import sources_of
 
 TAIL_RECORDS: Final = 8  # A few records of another producer do not hide the query's.
 POLICY: Final = "cleanup.policy"
@@ -79,3 +81,19 @@ def is_copy(brokers: Brokers, topic: str) -> bool:
         return group_kind(group, None, commits_of(brokers, group).values()) != "sql"
     except NotAuthorized:
         return False
+
+
+def loss_of_query(brokers: Brokers, topic: str) -> str | None:
+    """Return why the query that writes this topic can't continue, if that is known."""
+    try:
+        commits = commits_of(brokers, SQL_GROUP_PREFIX + topic)
+        positions = {
+            key: Position(offset, epoch=None if epoch < 0 else epoch)
+            for key, (offset, _, epoch) in commits.items()
+        }
+        sources = sources_of(brokers, positions)
+    except ClientError:  # The target can be read without its sources.
+        return None
+    outcomes = (check(positions[key], source) for key, source in sources.items())
+    losses = (each for each in outcomes if isinstance(each, Loss) and not each.may_be_stale)
+    return next((each.problem for each in losses), None)

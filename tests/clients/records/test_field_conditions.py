@@ -77,6 +77,15 @@ def test_numbers_are_compared_exactly(where: str, offsets: list[int]) -> None:
 
 
 @pytest.mark.parametrize(
+    ("where", "offsets"),
+    [("id>00ff", [0, 1, 2]), ("id<12aa", [0]), ("id<A100", [0, 1]), ("id>1e5f-00", [2])],
+)
+def test_a_code_of_digits_is_compared_like_the_others(where: str, offsets: list[int]) -> None:
+    values: list[dict[str, object]] = [{"id": each} for each in ("1234", "12ab", "B7", 1234)]
+    assert selected(where, values=values) == offsets
+
+
+@pytest.mark.parametrize(
     "field",
     [
         "2027-01-09T10:00:00Z",
@@ -121,6 +130,7 @@ def test_times_are_compared_as_times(field: object) -> None:
         ("usr.id=1", {"user": {"id": 1}}, True),
         ("n=x", {"n": 1}, True),
         ("n>5", {"n": "1,200"}, True),
+        ("n>10k", {"n": "7"}, True),
         ("ok>false", {"ok": True}, True),
         ("at>soon", {"at": "2027-01-09T10:00:00Z"}, True),
         ("at>2027-13-01", {"at": "2027-01-09T10:00:00Z"}, True),

@@ -207,6 +207,22 @@ def test_latest_rows_are_refused_after_a_deletion(
     assert read(since=NOON_MS + 3) == ([3], "")  # It needs none of the deleted records.
 
 
+def test_the_target_of_a_view_that_has_lost_records_is_named_as_outdated(
+    admin: Admin, topic_with: TopicWith, tmp_path: Path
+) -> None:
+    topic = topic_with(version("a", 1))
+    target = f"{topic}_view"
+    view = ("--latest", topic, "--key", "k", "--into", target, "--until-end")
+    run_here("sql", f"select _key k, n from {topic}", *view)
+    admin.produce(topic, [version("a", 2), version("b", 2)])
+    assert by_sql(target, tmp_path) == ([1], "")
+
+    admin.delete_records(topic, before_offset=2)
+    for reader in (by_sql, by_python):
+        values, notes = reader(target, tmp_path)
+        assert (values, "its rows are outdated" in notes) == ([1], True)
+
+
 @pytest.mark.parametrize("seed", seeds(50, short=3, long=3))
 def test_the_latest_rows_follow_a_plain_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(seed)

@@ -50,6 +50,8 @@ OTHER_SPELLINGS: Final = {
     "None": "null",
     "NULL": "null",
 }
+# An id such as `00ff` or `A100`. Other ids of its kind may have only digits. `10k` is not one.
+CODE: Final = re.compile(r"(?=.*\d)(?:[\da-fA-F-]+|[A-Za-z][\w-]*)", re.ASCII)
 WITH_COMMA: Final = re.compile(r"[+-]?[\d.]+,[\d,.]+")
 
 
@@ -68,11 +70,12 @@ class Operand:
         self._instant = date or _relative_instant(text, zone)
         self.is_time = self.number is None and (self._instant, self._time_of_day) != (None, None)
         # `now` may also be a word, and `2026-01` a code.
-        is_code = bool(MONTH.fullmatch(text))
+        is_month = bool(MONTH.fullmatch(text))
         self._is_word = self.number is None and (
-            is_code or not (self.is_time and DIGIT.search(text))
+            is_month or not (self.is_time and DIGIT.search(text))
         )
-        self._may_be_time_word = self.is_time and not is_code
+        self._may_be_time_word = self.is_time and not is_month
+        self._is_code = self._is_word and CODE.fullmatch(text) is not None
         self.may_be_misspelt = text in OTHER_SPELLINGS or (
             self.number is None and WITH_COMMA.fullmatch(text) is not None
         )
@@ -111,7 +114,8 @@ class Operand:
             return _order(instant, self._instant)
         if self._may_be_time_word and DIGIT.search(text):  # This may be a date in another form.
             return None
-        if self._is_word and not is_time(text) and exact_json.number_in(text) is None:
+        is_word = self._is_code or exact_json.number_in(text) is None
+        if self._is_word and is_word and not is_time(text):
             return _order(text, self.text) if isinstance(found, str) else None
         return None
 

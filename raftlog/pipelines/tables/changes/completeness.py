@@ -9,7 +9,7 @@ from raftlog.base.text.shell import shell_command
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.captured.definitions import Definition
 from raftlog.clients.records.record_reader.reader import Events
-from raftlog.pipelines.job_state.results import has_versions
+from raftlog.pipelines.job_state.results import has_versions, loss_of_query
 
 from ..client import TableClient
 from ..scan import Offsets, Topic
@@ -32,6 +32,10 @@ def checked_cut(
     """
     if is_latest is None:
         is_latest = has_versions(client.brokers, topic.name, topic.offsets, events)
+        if is_latest and (loss := loss_of_query(client.brokers, topic.name)):
+            events.warn(
+                f"{topic.name}: its rows are outdated, because its query can't go on: {loss}"
+            )
         way_to_accept = None  # Old windows may expire, and a view writes deleted rows again.
     if not is_latest:
         return cut, checked_definition(client, topic, events.warn)
