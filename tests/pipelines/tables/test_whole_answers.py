@@ -155,7 +155,7 @@ def test_sql_compares_times_in_strings_rightly_or_not_at_all(
 ) -> None:
     times = ("2027-01-09T10:00:00Z", "2027-01-09T11:00:00.123Z", "2027-01-10T01:00:00+03:00", "-")
     values = (json.dumps({"n": n, "t": time, "o": {"u": time}}) for n, time in enumerate(times))
-    topic = topic_with(*map(Record, values))
+    topic = topic_with(*(Record(each, key=each) for each in values))
     for where in (
         "t > '2027-01-09 10:30'",
         "'2027-01-09T11:00:00Z' <= o.u",
@@ -170,6 +170,15 @@ def test_sql_compares_times_in_strings_rightly_or_not_at_all(
         "t >= '2027-01-09 00:00:00' and n > 0",
     ):
         assert by_sql(topic, tmp_path, where=where)[0] == [1, 2], where
+
+    for name, options in {"stream": (), "view": ("--latest", topic, "--key", "n")}.items():
+        target = f"{topic}_{name}"
+        query = f"select n from {topic} where {{}} > '2027-01-09 10:30:00Z'"
+        into = (*options, "--into", target, "--until-end")
+        _, refusal = run_here("sql", query.format("t"), *into, status=1)
+        assert "as timestamptz) to compare times, and add --accept-change" in refusal
+        run_here("sql", query.format("try_cast(t as timestamptz)"), *into, "--accept-change")
+        assert by_sql(target, tmp_path)[0] == [1, 2]
 
 
 @pytest.mark.usefixtures("topic_with")

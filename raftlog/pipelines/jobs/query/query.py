@@ -62,6 +62,7 @@ from raftlog.pipelines.tables.sql.tables import (
     topics_named,
     views_of_files,
 )
+from raftlog.pipelines.tables.sql.times_in_text import time_comparisons
 from raftlog.pipelines.tables.text_numbers import TextNumber
 from raftlog.pipelines.tables.traced_types import TracedType
 
@@ -162,6 +163,7 @@ class Query:
             )
             self._tables = tables_in(self._database, options.text, topics, is_confined=False)
             self._choose_topics(topics)
+            self._time_comparisons = time_comparisons(self._tables.nodes)
             self.uses_clock = syntax.clock_among(self._tables.nodes) is not None
             if options.target is not None and not self.is_view:
                 syntax.refuse_clock(self._tables.nodes)
@@ -769,8 +771,24 @@ class Query:
         self.is_bound = self.schema == earlier_schema
         return True
 
+    def check_times(self, topic: str, rows: pa.Table) -> None:
+        """Raise Obstacle if a row would get a wrong answer, because its time is text."""
+        if topic in self._options.latest_rows:  # PostgreSQL compares its own text as text, too.
+            return
+        for comparison in self._time_comparisons:
+            try:
+                for batch in rows.to_batches():
+                    comparison.check(topic, batch)
+            except InvalidArgument as error:
+                self._warn(LogOnly(error))  # It quotes a value, which the status must not.
+                raise Obstacle(
+                    f"a time would be compared as text; {comparison.advice}"
+                    + self._options.after_edit
+                ) from None
+
     def run(self, records: pa.Table, earlier: Earlier = NO_EARLIER) -> Result:
         """Return the rows for these records, without the records at which the query fails."""
+        self.check_times(self.topic, records[earlier.record_count :])
         # Always try all records first. A divisor that was 0 in the last step may be more by now.
         with suppress(*RECORD_ERRORS):
             return Result(self._rows_of(records), {})

@@ -89,6 +89,7 @@ class TableRows:
         self._topic = topic
         self._may_use = cache(query.may_use)
         self._has_word = query.has_word
+        self._check_times = query.check_times
         self._wanted = query.wanted_by_topic[topic.name]
         self._options = options
         self._warn = warn
@@ -113,6 +114,7 @@ class TableRows:
             self.rows.reset(rows.schema)
             if had_rows:
                 raise ReadAgain
+        self._check_times(self._topic.name, rows)
         self.rows.remove_distinct(removed)
         self.rows.add(rows)
         self._may_have_errors |= rows[ERROR].null_count < len(rows)

@@ -43,16 +43,23 @@ class TimeComparison(NamedTuple):
     text: str
     time: datetime
 
+    @property
+    def name(self) -> str:
+        return ".".join(map(quoted_name, self.column))
+
+    @property
+    def advice(self) -> str:
+        return f"write try_cast({self.name} as timestamptz) to compare times"
+
     def check(self, topic: str, batch: pa.RecordBatch) -> None:
         """Raise InvalidArgument if a row has another answer as text than as a time."""
         for cells in _texts_named(self.column[-1].lower(), batch.schema.names, batch.columns):
             for cell in self._near(cells):
                 if self._is_wrong_for(cell):
-                    name = ".".join(map(quoted_name, self.column))
                     raise InvalidArgument(
-                        f"{topic}: {name} is text, so comparing {cell!r} with {self.text!r} would "
-                        f"give a wrong answer. Write try_cast({name} as timestamptz) to compare "
-                        "times. A time without a zone is then in the zone of the query"
+                        f"{topic}: {self.name} is text, so comparing {cell!r} with {self.text!r} "
+                        f"would give a wrong answer; {self.advice}. A time without a zone is then "
+                        "in the zone of the query"
                     )
 
     def _near(self, cells: pa.Array) -> list[str]:
