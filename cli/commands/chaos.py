@@ -11,7 +11,7 @@ import shlex
 import sys
 from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 import typer
 
@@ -21,6 +21,7 @@ from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ..common_options import CLUSTER_OPTIONS, given_to, ignores
 from ..exits import EXIT_FAILED, EXIT_OK
+from ..paths import WORDS
 from ..terminal.output import print_error, print_json, print_table, print_text
 from ..terminal.signals import noting_signals
 
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from raftlog.ops.chaos.options import Options
     from raftlog.ops.chaos.outcome import Outcome
     from raftlog.ops.chaos.program.verdict import ProgramVerdict
+    from raftlog.ops.chaos.run import ChaosRun
 
 ANOMALIES_PRINTED_MAX: Final = 20
 SECONDS_PER_MINUTE: Final = 60.0
@@ -113,7 +115,16 @@ def _words_of(command: str | None) -> list[str]:
         raise InvalidArgument(f"--arrived is no command: {error}") from None
 
 
-@app.command()
+def _require_dashes(command: list[str], words: tuple[str, ...]) -> None:
+    """Refuse a command without `--`, because it is unclear whose options follow its first word."""
+    if words[-len(command) - 1] != "--":
+        raise InvalidArgument(
+            f"{command[0]!r} is not an option. Give a scenario with --scenario, and your program "
+            "last, after two dashes: --input orders --output invoices -- python billing.py"
+        )
+
+
+@app.command(context_settings={"allow_interspersed_args": False})
 @ignores(*CLUSTER_OPTIONS)
 def run(
     context: typer.Context,
@@ -204,7 +215,7 @@ def run(
     directory: Annotated[
         Path | None,
         typer.Option(
-            "--dir", metavar="PATH", help="Keep the data and logs of the nodes in this directory."
+            "--dir", metavar="PATH", help="Keep the data, logs and output in this new directory."
         ),
     ] = None,
     bootstrap: Annotated[
@@ -240,7 +251,7 @@ def run(
         str | None, _of_program("--input", "TOPIC", "Write numbered records to this topic.")
     ] = None,
     output_topic: Annotated[
-        str | None, _of_program("--output", "TOPIC", "Look for their ids in this topic.")
+        str | None, _of_program("--output", "TOPIC", "Look for the ids in this topic.")
     ] = None,
     arrived: Annotated[
         str | None,
@@ -256,7 +267,7 @@ def run(
         str | None, _of_program("--id", "FIELD", "The field that has the id. Default: the key.")
     ] = None,
     output_id: Annotated[
-        str | None, _of_program("--output-id", "FIELD", "The field that has it in the output.")
+        str | None, _of_program("--output-id", "FIELD", "The field that has the id in the output.")
     ] = None,
     printed: Annotated[
         Path | None,
@@ -300,6 +311,8 @@ def run(
 
     if network not in NETWORKS:
         raise InvalidArgument(f"--network is {' or '.join(NETWORKS)}, not {network}")
+    if command:
+        _require_dashes(command, context.meta[WORDS])
     as_json = given_to(context).as_json
     program = {
         "command": command,
@@ -359,8 +372,11 @@ def run(
         try:
             with view:
                 outcome = chaos.run()
-        except ClientError, KeyboardInterrupt:  # The logs may tell why the run ended early.
-            print_directory(chaos.directory)
+        except ClientError as error:
+            _leave_logs(chaos)
+            _raise_after_last_lines(error)
+        except KeyboardInterrupt:
+            _leave_logs(chaos)
             raise
 
     is_ok = outcome.passed
@@ -379,6 +395,25 @@ def run(
     else:
         print_directory(chaos.directory)
     return EXIT_OK if is_ok else EXIT_FAILED
+
+
+def _leave_logs(chaos: ChaosRun) -> None:
+    """Name the directory of a run that has ended early, because its logs may tell why."""
+    if any(chaos.directory.iterdir()):
+        print_directory(chaos.directory)
+    else:
+        chaos.clean_up()
+
+
+def _raise_after_last_lines(error: ClientError) -> NoReturn:
+    """Print the lines of the user's program apart, because an error is printed as one line."""
+    from raftlog.ops.chaos.program.instances import LAST_LINES
+
+    problem, _, lines = str(error).partition(LAST_LINES)
+    if not lines:
+        raise error
+    print_text(f"the last lines of the program:{lines}", file=sys.stderr)
+    raise ClientError(problem) from None
 
 
 def check_writable(path: Path | None, *, option: str) -> None:

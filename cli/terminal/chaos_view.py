@@ -12,7 +12,7 @@ from raftlog.base.text.display import counted, printable
 from raftlog.ops.chaos.faults import named
 from raftlog.ops.chaos.lanes import Lanes, Span
 from raftlog.ops.chaos.summary import describe_fault, describe_latency, describe_pause
-from raftlog.ops.chaos.timeline import Band, Event, Timeline
+from raftlog.ops.chaos.timeline import PROGRAM_LANE, REQUESTS_LANE, Band, Event, Timeline
 
 from .output import LiveDisplay, print_json
 
@@ -42,6 +42,10 @@ MARKS: Final = {
     "disk hung": ("h", "black on dark_orange"),
     "disk full": ("f", "black on dark_orange"),
     "disk failed": ("d", "black on dark_orange"),
+    "held": ("w", "black on yellow"),
+    "dropped": ("a", "black on cyan"),
+    "refused": ("r", "black on dark_orange"),
+    "twice": ("+", "black on white"),
 }
 OTHER_MARK: Final = ("*", "black on white")
 LEGEND: Final = "legend: 1 2 3 the leading node   - none   = in sync   ! out of sync"
@@ -156,7 +160,11 @@ def screen(timeline: Timeline, *, columns: int, lines: int) -> list[Text]:
     count = min(EVENTS_SHOWN_MAX, max(EVENTS_SHOWN_MIN, lines - used - 1))
     for event in timeline.all_events(since_s=first)[-count:]:
         style = "" if event.is_from_log else "yellow"
-        rows.append(Text(_event_line(event), style, no_wrap=True, overflow="ellipsis"))
+        if timeline.rounds_start_s is None and not event.is_from_log:
+            rows.append(Text(_event_line(event), style))  # It may have an address to copy.
+        else:
+            line = _event_line(event).partition("\n")[0]
+            rows.append(Text(line, style, no_wrap=True, overflow="ellipsis"))
     return rows
 
 
@@ -202,7 +210,10 @@ def _last_fault(timeline: Timeline) -> Iterator[str]:
     if not timeline.faults:
         return
     fault = timeline.faults[-1]
-    yield from describe_fault(timeline, fault)
+    account = describe_fault(timeline, fault)
+    yield account.failed
+    if fault.outage.lane not in (PROGRAM_LANE, REQUESTS_LANE):
+        yield account.takeover
     if timeline.resumptions and fault in timeline.resumptions[-1].faults:
         yield describe_pause(timeline.resumptions[-1])
 

@@ -37,6 +37,10 @@ NOT_FREED: Final = (
     "The brokers can free only librdkafka's clients from a vanished machine. "
     "Those of aiokafka may wait for their timeouts, and have no limit."
 )
+OWN_WRITES: Final = (
+    "The run also wrote records of its own. The writes and their pauses below are those, and not "
+    "the program's."
+)
 STYLE: Final = """
 body{font:15px/1.45 system-ui,sans-serif;margin:1.2em auto;padding:0 20px;max-width:1100px;\
 color:#222;background:#fff}
@@ -102,10 +106,9 @@ def _summary(outcome: Outcome) -> Iterator[tuple[str, str]]:
     if not outcome.passed:
         yield "Why it failed", _sentence(describe_failure(outcome))
     if outcome.program is not None:
-        yield from (
-            (name.capitalize(), _sentence(text)) for name, text in outcome.program.summary()
-        )
-        yield "The cluster", _sentence(describe_losses(outcome.verdict))
+        # These are not capitalized, because some begin with a name, such as acks=all.
+        yield from ((name.capitalize(), text) for name, text in outcome.program.summary())
+        yield "The cluster", f"{OWN_WRITES} {_sentence(describe_losses(outcome.verdict))}"
         return
     yield "Checked", _sentence(ONLY_THE_CLUSTER)
     if rounds:

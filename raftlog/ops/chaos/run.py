@@ -133,7 +133,8 @@ class ChaosRun:
         self.directory.mkdir(parents=True, exist_ok=True)
         self.history = options.history or self.directory / "history.jsonl"
         if self.history.exists() and self.history.stat().st_size:
-            raise ClientError(f"{self.history} already has a history")
+            option = "--dir" if options.history is None else "--history"
+            raise ClientError(f"{self.history} already has a history; give a new {option}")
         self._pauses = None if options.is_tuned or options.program else ClientPauses()
         self.reader = HistoryReader(self.history, self._pauses)
         self.cluster: ChaosCluster | None = None

@@ -181,8 +181,9 @@ PROGRAM_KEYS: Final[Mapping[str, Key]] = {
     "printed": Key(STRING, "A file to which a producer appends its ids, instead of printing them."),
     "pattern": Key(
         STRING,
-        "A regular expression whose first group finds the id in a producer's line. By default, "
-        "each line that has one word is an id.",
+        "A regular expression whose first group finds the id in a line of a producer's standard "
+        "output, or else of its standard error. By default, each line of its standard output that "
+        "has one word is an id.",
     ),
     "exactly_once": Key(SWITCH, "A repeated record fails the run."),
     "in_order": Key(

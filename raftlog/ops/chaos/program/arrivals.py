@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import subprocess
 import threading
@@ -9,9 +10,12 @@ import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from tempfile import TemporaryFile
+from typing import IO, Any, Final
 
+from raftlog.base.system.processes import end_group, start_child
 from raftlog.base.text import exact_json
+from raftlog.clients.children.processes import wait_for_end
 from raftlog.clients.records.text.field_paths import MISSING, field_of
 
 from ..librdkafka_clients import quiet_settings
@@ -22,6 +26,7 @@ POLL_S: Final = 0.05
 POLL_RECORDS_MAX: Final = 1000
 QUERY_EVERY_S: Final = 1.0
 QUERY_TIMEOUT_S: Final = 60.0
+REASON_CHARACTERS_MAX: Final = 300
 
 
 class OutputTopic:
@@ -93,8 +98,10 @@ def _parsed(value: bytes | None) -> Any:
 class Query:
     """A command of the user's that prints the id of each record that has arrived."""
 
-    def __init__(self, command: Sequence[str]) -> None:
+    def __init__(self, command: Sequence[str], sleep: Callable[[float], None] = time.sleep) -> None:
+        """`sleep` is called while the command runs. It may call `refresh`, or raise an error."""
         self._command = command
+        self._sleep = sleep
         self._due_s = 0.0
         self.arrivals: list[Arrival] = []
         self.failure: str | None = None  # Why the last call has failed.
@@ -103,25 +110,38 @@ class Query:
         """Run the command if that is due. After a failure, the earlier arrivals stay."""
         if time.monotonic() < self._due_s and not is_forced:
             return
-        try:
-            done = subprocess.run(
-                self._command,
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                encoding="utf-8",
-                errors="replace",
-                timeout=QUERY_TIMEOUT_S,
-                check=False,
-            )
-        except (OSError, subprocess.TimeoutExpired) as error:
-            self.failure = f"the command of --arrived has failed: {error}"
-        else:
-            last_line = done.stderr.strip().rpartition("\n")[2]
-            self.failure = f"the command of --arrived has ended with {done.returncode}: {last_line}"
-            if not done.returncode:
-                self.failure = None
-                self.arrivals = [Arrival(line.strip()) for line in done.stdout.splitlines()]
+        self._due_s = math.inf
+        with TemporaryFile() as output, TemporaryFile() as errors:
+            problem = self._run(output, errors)
+            self.failure = problem and f"the command of --arrived {problem}"
+            if problem is None:
+                self.arrivals = [Arrival(line.strip()) for line in _text_of(output).splitlines()]
         self._due_s = time.monotonic() + QUERY_EVERY_S
+
+    def _run(self, output: IO[bytes], errors: IO[bytes]) -> str | None:
+        """Return None if the command succeeds, and otherwise what went wrong."""
+        try:
+            process = start_child(
+                self._command, stdin=subprocess.DEVNULL, stdout=output, stderr=errors
+            )
+        except OSError as error:
+            return f"can't be started: {error.strerror}"
+        try:
+            if wait_for_end([process], timeout_s=QUERY_TIMEOUT_S, sleep=self._sleep):
+                return f"has not ended within {QUERY_TIMEOUT_S:.0f} s"
+        finally:
+            if process.poll() is None:
+                end_group(process, is_forced=True)
+                process.wait()
+        if not process.returncode:
+            return None
+        reason = " ".join(_text_of(errors).split())[-REASON_CHARACTERS_MAX:]
+        return f"has ended with {process.returncode}: {reason or 'it has printed no error'}"
+
+
+def _text_of(file: IO[bytes]) -> str:
+    file.seek(0)
+    return file.read().decode(errors="replace")
 
 
 class PrintedIds:
@@ -143,4 +163,5 @@ class PrintedIds:
             return []
         self._positions[path] = position + len(lines) + len(end)
         matches = map(self._pattern.search, lines.decode(errors="replace").splitlines())
-        return [each[min(1, self._pattern.groups)] for each in matches if each]
+        ids = (each[min(1, self._pattern.groups)] for each in matches if each)
+        return list(filter(None, ids))

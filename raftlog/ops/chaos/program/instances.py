@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import subprocess
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -15,6 +16,7 @@ from raftlog.clients.connection.errors import ClientError
 from .plan import BOOTSTRAP
 
 STOP_TIMEOUT_S: Final = 15.0
+INTERRUPTED_TIMEOUT_S: Final = 2.0
 LAST_LINES: Final = ". Its last lines:"
 LINES_MAX: Final = 8
 TAIL_BYTES: Final = 4096
@@ -75,7 +77,13 @@ class Instances:
             if instance in self.running:
                 self.running.remove(instance)
 
-    def stop(self, instances: Sequence[Instance], sleep: Callable[[float], None]) -> None:
+    def stop(
+        self,
+        instances: Sequence[Instance],
+        sleep: Callable[[float], None],
+        *,
+        timeout_s: float = STOP_TIMEOUT_S,
+    ) -> None:
         """Send SIGTERM, and kill what remains after a while."""
         stopping = list(instances)
         self.running = [each for each in self.running if each not in stopping]
@@ -83,14 +91,18 @@ class Instances:
             for instance in stopping:
                 end_group(instance.process, is_forced=False)
             processes = (each.process for each in stopping)
-            wait_for_end(processes, timeout_s=STOP_TIMEOUT_S, sleep=sleep)
+            wait_for_end(processes, timeout_s=timeout_s, sleep=sleep)
         finally:
             self.kill(stopping)
+
+    def close(self) -> None:
+        """End what still runs. SIGTERM lets a wrapper stop what is outside its process group."""
+        self.stop(self.running, time.sleep, timeout_s=INTERRUPTED_TIMEOUT_S)
 
 
 def with_last_lines(problem: str, instance: Instance) -> str:
     if not (lines := instance.last_lines()):
-        return f"{problem}. It has printed nothing"
+        return problem
     return "\n    ".join([problem + LAST_LINES, *lines])
 
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from raftlog.base.errors import InvalidTopic
+from raftlog.base.ids import TopicName
 from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.node.core.controller.topics import check_topic_name
 
 BOOTSTRAP: Final = "{bootstrap}"  # It stands for the cluster's addresses in a command.
 ONE_WORD: Final = r"^\s*(\S+)\s*$"  # Other lines of a producer are its log.
@@ -51,8 +55,12 @@ class Program:
         self._check_shape()
         for command in filter(None, (self.command, self.arrived)):
             if shutil.which(command[0]) is None:
-                advice = "; no shell runs it, so give each word apart" if " " in command[0] else ""
-                raise InvalidArgument(f"{command[0]!r} is no program that can be run{advice}")
+                raise InvalidArgument(f"can't run {command[0]!r}: {_why_not_runnable(command[0])}")
+        for topic in self.topics:
+            try:
+                check_topic_name(TopicName(topic))
+            except InvalidTopic as error:
+                raise InvalidArgument(str(error)) from None
         try:
             re.compile(self.pattern or "")
         except re.error as error:
@@ -82,3 +90,15 @@ class Program:
             )
         if self.output_id is not None and self.output is None:
             raise InvalidArgument("--output-id needs --output")
+
+
+def _why_not_runnable(word: str) -> str:
+    if os.path.isfile(word) and os.access(word, os.X_OK):
+        return f"it is not on the PATH, so write .{os.sep}{word}"
+    if os.path.isfile(word):
+        return "the file is not executable; put its interpreter, such as python, before it"
+    if "=" in word.partition(" ")[0]:
+        return "no shell runs the command, so put `env` before its variables"
+    if " " in word:
+        return "no shell runs the command, so give each word apart"
+    return "there is no such program"

@@ -79,8 +79,9 @@ class Trial:
         self._sleep = sleep
         self._opened = ExitStack()
         self._feed: Feed | None = None
-        self._results: OutputTopic | Query = Query(program.arrived)
+        self._results: OutputTopic | Query = Query(program.arrived, sleep)
         self._printed = PrintedIds(program.pattern or ONE_WORD)
+        self._logs_ids = False  # True if a producer prints its ids on its standard error.
         self._expected: list[Expected] = []
         self._first_checked = 0
         self._copies: dict[int, int] = {}  # How often each example arrives without faults.
@@ -144,8 +145,17 @@ class Trial:
             if time.monotonic() > min(deadline_s, wrong_since_s + WRONG_IDS_S):
                 raise ClientError(self._with_last_lines(self._why_nothing_arrives(timeout_s)))
             self._sleep(TICK_S)
+            self._logs_ids = self._logs_ids or self._has_logged_an_id()
         # A program that works in batches needs a whole one.
         self._backlog_max = max(BACKLOG_MIN, 2 * len(self._expected))
+
+    def _has_logged_an_id(self) -> bool:
+        """True if the pattern finds the id of a record only on the program's standard error."""
+        program = self.program
+        if program.pattern is None or program.printed is not None or self._expected:
+            return False
+        logged = set(PrintedIds(program.pattern).take(self.instances.started[-1].errors))
+        return any(each.id in logged for each in self._arrivals())
 
     def _why_nothing_arrives(self, timeout_s: float) -> str:
         program = self.program
@@ -161,15 +171,22 @@ class Trial:
             return "the program seems to use TLS, but the run's cluster speaks plain text"
         if not self._expected:
             return (
-                "the program has printed no id. It must print each in a line of its own, or "
-                "--pattern must find it, as in --pattern 'sent (\\S+)'"
+                "the program has printed no id of a record. It must print each in a line of its "
+                "own on its standard output, or --pattern must find it in its log, as in "
+                "--pattern 'sent (\\S+)'"
             )
         example = self._expected[-1].id
         if isinstance(results, Query):
-            printed = f"it prints {results.arrivals[-1].id!r}" if results.arrivals else "nothing"
+            printed = repr(results.arrivals[-1].id) if results.arrivals else "nothing"
             return results.failure or (
                 f"the command of --arrived does not print ids such as {example} for each partition "
-                f"({printed}); --id names the field that gets them in the input"
+                f"(it prints {printed}); with --id, name the field of the input that it prints"
+            )
+        if program.input is not None and not traffic.written_topics:
+            return (
+                f"the program has connected, but has written no record. It must read "
+                f"{program.input} (--input) and write {program.output} (--output). If it filters "
+                "its input, give --examples that it keeps"
             )
         if self._reached_count:
             return f"the program has not read all {PARTITIONS} partitions of {program.input}"
@@ -180,12 +197,25 @@ class Trial:
 
         key, value = results.newest
         place = "its key" if program.output_field is None else f"its field {program.output_field}"
-        field = next(fields_with({each.id for each in self._expected}, value), "FIELD")
+        advice = "With --id, name a field of the input that the program copies to its output"
+        if field := next(fields_with({each.id for each in self._expected}, value), None):
+            advice = f"To look in the field that has it, give --output-id {field}"
+        elif program.is_producer:
+            advice = "The program must print the key of each record, or the field that --id names"
         record = f"key {_shown(key)}, value {_shown(value)}"
         return (
             f"no record of {program.output} has an id such as {example} in {place}. The last one "
-            f"has {record}. To look in a field, give --output-id {field}"
+            f"has {record}. {advice}"
         )
+
+    def _why_ended_early(self, status: int) -> str:
+        text = f"the program has ended with the status {status} before the first fault"
+        if not status:
+            return f"{text}. It must keep running in the foreground until the run stops it"
+        if self._traffic.groups and self._feed is not None and self.program.examples is None:
+            value = self._expected[0].value if self._expected else "{}"
+            return f"{text}. If it can't process a value such as {value}, give --examples"
+        return text
 
     def _learn_without_faults(self, example_count: int) -> None:
         """Raise ClientError unless all records of each example arrive equally often."""
@@ -237,7 +267,8 @@ class Trial:
         elif self.program.printed is not None:
             self._take_printed([self.program.printed])
         else:
-            self._take_printed([each.output for each in self.instances.started])
+            started = self.instances.started
+            self._take_printed([each.errors if self._logs_ids else each.output for each in started])
         problems = list(filter(None, map(self._judge_end, self.instances.take_ended())))
         if self._restart_s is not None and time.monotonic() >= self._restart_s:
             self.restart()
@@ -255,7 +286,7 @@ class Trial:
         status = instance.process.returncode
         text = f"the program has ended with the status {status}"
         if not self._is_checking:
-            raise ClientError(with_last_lines(f"{text} before the first fault", instance))
+            raise ClientError(with_last_lines(self._why_ended_early(status), instance))
         self._log(text)
         if self.program.is_producer and not status and not self.instances.running:
             self.is_finished = True
@@ -417,7 +448,7 @@ class Trial:
         return f"that {source} is in {program.output}, by its {field}"
 
     def close(self) -> None:
-        self.instances.kill(self.instances.running)
+        self.instances.close()
         self._opened.close()
 
 
