@@ -6,6 +6,8 @@ import sys
 from types import SimpleNamespace
 
 import pytest
+from raftlog_cli.main import run
+from raftlog_cli.terminal.chaos_view import screen
 
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.ops.chaos.options import make_options
@@ -18,8 +20,6 @@ from raftlog.ops.chaos.program.traffic import Traffic
 from raftlog.ops.chaos.program.trial import Trial
 from raftlog.ops.chaos.run import ChaosRun
 from raftlog.ops.chaos.timeline import Timeline
-from raftlog_cli.main import run
-from raftlog_cli.terminal.chaos_view import screen
 from tests.ops.chaos.program_runs import PIPE
 from tests.waiting import eventually
 
