@@ -146,7 +146,10 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
         "cluster move-replicas --broker 1 --to {d} {t}",
         {"moving", "failed"},
     ),
-    "chaos list": ("chaos list", {"name", "title", "about", "limit_s", "needs_namespaces"}),
+    "chaos list": (
+        "chaos list",
+        {"name", "title", "about", "limit_s", "needs_namespaces", "needs_program"},
+    ),
     "topics delete": ("topics delete {t} {t}-new -y", {"deleted", "failed"}),
 }
 ELSEWHERE = {
