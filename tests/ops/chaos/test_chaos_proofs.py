@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NamedTuple
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,7 +21,11 @@ from raftlog.ops.chaos.fleet import Fleet
 from raftlog.ops.chaos.links import Network
 from raftlog.ops.chaos.options import make_options
 from raftlog.ops.chaos.outcome import Outcome
+from raftlog.ops.chaos.program import actions
+from raftlog.ops.chaos.program.tap import Tap
+from raftlog.ops.chaos.program.traffic import Traffic
 from raftlog.ops.chaos.scenario import ACTIONS, REPAIRS
+from raftlog.ops.chaos.timeline import Timeline
 from raftlog.ops.chaos.watch import NodeReplicas, PartitionView, TopicView
 from raftlog.testing import Cluster
 
@@ -117,6 +125,16 @@ DISABLED = {
         ChaosCluster, "shrink_disk", "", "all-disks-full", "a node still takes records"
     ),
 }
+# The evidence that is missing if the program sends no request, and gets no signal.
+OF_PROGRAM = {
+    "hold_writes": "has sent no write to hold back",
+    "hold_commits": "has sent no commit to hold back",
+    "drop_answer": "whose answer could be dropped",
+    "refuse_writes": "has refused no write",
+    "kill_program": "was killed",
+    "pause_program": "its process still runs",
+    "start_program": "has not joined the group",
+}
 # These are made of the faults above, or undo one.
 COMPOSED = {"rolling_restart", "upgrade", "downgrade", "renew", "grow", "shrink"}
 UNDOING = {*REPAIRS, "scrub", "add_voter"}
@@ -125,11 +143,34 @@ ALL = "all-in-one-run"
 
 
 def test_each_action_has_a_case_that_disables_it() -> None:
-    assert set(ACTIONS) == {*DISABLED, *COMPOSED, *UNDOING, *HARMLESS}
+    assert set(ACTIONS) == {*DISABLED, *OF_PROGRAM, *COMPOSED, *UNDOING, *HARMLESS}
 
 
 def returning(result: Any) -> Callable[..., Any]:
     return lambda *_, **__: result
+
+
+@pytest.mark.parametrize("action", OF_PROGRAM)
+def test_a_fault_that_misses_the_program_is_a_problem(
+    action: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(proofs, "PROOF_TIMEOUT_S", 0)
+    monkeypatch.setattr(actions, "set_group_paused", returning(None))
+    monkeypatch.setattr(actions, "connect", Mock())
+    timeline = Timeline()
+    traffic = Traffic("orders", timeline.now_s, "invoices")
+    traffic.acks |= {"all"}
+    traffic.groups |= {"billing"}
+    traffic.commit_times_s.append(0)
+    traffic.takeover_count = 1
+    with subprocess.Popen([sys.executable, "-c", "open(0).read()"], stdin=subprocess.PIPE) as idle:
+        instances = Mock(running=[SimpleNamespace(process=idle)])
+        trial = Mock(tap=Tap(traffic, timeline.now_s), instances=instances, is_finished=False)
+        faulty = actions.ProgramFaults(trial, timeline, Mock(), log=Mock(), sleep=Mock())
+        getattr(faulty, f"do_{action}")()
+        (problem,) = faulty.proofs.take_problems()
+    assert problem.startswith("a fault did not happen")
+    assert OF_PROGRAM[action] in problem
 
 
 def all_in_one_file(directory: Path) -> str:
