@@ -17,6 +17,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from raftlog_cli.commands.docs import read_page
 
 from raftlog.compile import missing_tools
 from raftlog.ops.local.ports import free_ports
@@ -103,6 +104,11 @@ def test_each_example_follows_the_installation_that_it_needs() -> None:
     assert needed <= set(extras.split(","))
 
 
+def test_the_run_of_a_service_is_that_of_the_guide() -> None:
+    (block,) = re.findall(r"```console\n(\$ [^\n]* billing\.py\n.*?)```", README, re.DOTALL)
+    assert block in read_page("own-service")
+
+
 def test_the_tour(tree: Path) -> None:
     blocks = "".join(re.findall(r"```console\n(.*?)```", README, re.DOTALL))
     (clone, _), (start, _), (activate, _), *tour = re.findall(
@@ -110,6 +116,7 @@ def test_the_tour(tree: Path) -> None:
     )
     assert clone.startswith("git clone ")  # The fixture `tree` stands for the clone.
     assert activate == "source .venv/bin/activate"
+    tour = [each for each in tour if "billing.py" not in each[0]]  # That is the guide's program.
     assert len(tour) >= 2
     tour += [(each, "") for each in WITH_SCHEMA]
     first, *_, console, registry = free_ports(12)

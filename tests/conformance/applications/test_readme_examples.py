@@ -31,7 +31,10 @@ class Reader:
 
     def __init__(self, page: str) -> None:
         self.lines = [
-            line for line in typed_lines(page) if re.search(r"(^|\| )(raftlog|curl) ", line)
+            line
+            for line in typed_lines(page)
+            if re.search(r"(^|\| )(raftlog|curl) ", line)
+            if "billing.py" not in line  # test_planted_bugs.py runs it, with the guide's program.
         ]
 
     def _next(self, part: str) -> str:

@@ -193,12 +193,12 @@ def test_readers_name_the_next_step_and_the_console_shows_the_other_records(site
     app = make_app(Session(site.cluster.bootstrap_servers, timeout_s=60))
     with TestClient(app, base_url="http://localhost") as browser:
 
-        def check_pages(advice: str) -> None:
+        def check_pages(*advice: str) -> None:
             for start in ("newest", "oldest"):
                 page = browser.get(f"/topics/orders?from={start}")
                 assert page.status_code == 200
                 assert "Offsets 4 to 4 are left out" in page.text
-                assert advice in page.text
+                assert any(each in page.text for each in advice)
                 missing = [n for n in range(RECORD_COUNT) if f"&lt;{n:03}&gt;" not in page.text]
                 assert missing == [4]
             assert browser.get("/topics/orders/export.jsonl").status_code == 502
@@ -207,7 +207,8 @@ def test_readers_name_the_next_step_and_the_console_shows_the_other_records(site
         # The broker checks only what it sends to readers of committed records.
         unchecked = ("consume", "orders", "--isolation", "read-uncommitted")
         assert advice in site.run(*unchecked, status=1)[1]
-        check_pages(advice)
+        # A page also reads as such a reader, to mark aborted records. The broker then knows.
+        check_pages(advice, "`raftlog doctor`")
 
         site.run("cluster", "scrub", "orders", status=1)
         assert "`raftlog doctor`" in site.run("consume", "orders", status=1)[1]

@@ -162,7 +162,7 @@ def test_a_fault_that_misses_the_program_is_a_problem(
     traffic.acks |= {"all"}
     traffic.groups |= {"billing"}
     traffic.commit_times_s.append(0)
-    traffic.takeover_count = 1
+    traffic._new_member_count = 1
     with subprocess.Popen([sys.executable, "-c", "open(0).read()"], stdin=subprocess.PIPE) as idle:
         instances = Mock(running=[SimpleNamespace(process=idle)])
         trial = Mock(tap=Tap(traffic, timeline.now_s), instances=instances, is_finished=False)

@@ -41,8 +41,8 @@ class Checks:
     def test_a_failure_shows_its_own_reason(self, cluster: Cluster, page: Page) -> None:
         topic = unique("vanishing")
         cluster.create_topic(topic)
-        page.goto(f"/pipeline?search={topic}")  # Otherwise, it may share a box with other topics.
-        icon = page.locator(f"#topic-{topic} svg")
+        page.goto(f"/pipeline?search={topic}")
+        icon = page.locator("#map .is-topic svg")  # It may share its box with other topics.
         expect(icon).to_have_css("fill", "none")
         expect(icon).not_to_have_css("stroke", "none")
 
