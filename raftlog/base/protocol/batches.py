@@ -242,6 +242,7 @@ def validate(
     """Check the batches that are to be appended, and return their headers.
 
     The broker's own batches (`from_client` False) may be control batches, and need no sequence.
+    Its control batches have no limit, because a transaction can't end without its markers.
 
     Raises:
         UnsupportedForMessageFormat: A batch has magic 0 or 1.
@@ -256,7 +257,7 @@ def validate(
     while position < end:
         header = _check_frame(view, position, end)
         size_bytes = header.length + PREFIX_BYTES
-        if size_bytes > batch_bytes_max:
+        if size_bytes > batch_bytes_max and (from_client or not header.attributes & CONTROL):
             raise MessageTooLarge(
                 f"the record batch of {size_bytes} bytes is larger than max.message.bytes "
                 f"{batch_bytes_max}"

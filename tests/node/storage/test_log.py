@@ -36,6 +36,7 @@ from raftlog.base.errors import (
     StorageError,
 )
 from raftlog.base.protocol.batches import Record, decode_records, encode_batch, parse_header, verify
+from raftlog.base.protocol.control_records import encode_end_marker
 from raftlog.node.storage.disk.files import OsFiles
 from raftlog.node.storage.disk.handles import OpenFiles, PartitionDirectory
 from raftlog.node.storage.log.appending import AppendOrigin
@@ -261,6 +262,15 @@ def test_refused_batches_are_not_written() -> None:
     assert read_all(log) == before
     assert (log.log_end_offset, log.segments.size_bytes) == (1, len(before))
     assert append(log, idempotent(1)).first_offset == 1
+
+
+def test_a_marker_is_never_too_large() -> None:
+    log = new_log(MemoryFiles(), max_message_bytes=1)
+    marker = encode_end_marker(7, 0, committed=False, coordinator_epoch=0, timestamp_ms=1)
+    for records, origin in ((marker, AppendOrigin.CLIENT), (batch(), AppendOrigin.COORDINATOR)):
+        with pytest.raises(MessageTooLarge):
+            append(log, records, origin=origin)
+    assert append(log, marker, origin=AppendOrigin.COORDINATOR).first_offset == 0
 
 
 def test_duplicates_get_their_first_offset() -> None:
