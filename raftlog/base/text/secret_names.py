@@ -104,7 +104,7 @@ def secret_spans(text: str) -> Iterator[tuple[int, int]]:
     names = [(name, kind) for name in re.finditer(_NAME, text) if (kind := _kind_at(name))]
     hidden_end = 0
     for (name, kind), following in zip_longest(names, names[1:]):
-        # Of the names within a value, only the last can have a value that reaches further.
+        # Skip the names inside a hidden value, except the last one: its value may be longer.
         if following and following[0].end() <= hidden_end:
             continue
         start, end = _value_after(name, kind)

@@ -29,7 +29,8 @@ def stored_error(error: BaseException, *, has_place: bool = True, chars_max: int
     # A type such as `InvalidPassword` is not the name of a secret.
     kind, colon, message = text.partition(": ")
     if not kind.replace(".", "").isidentifier():
-        kind, colon, message = "", "", text
+        kind = colon = ""
+        message = text
     text = kind + colon + without_secrets_of(error, message)
     place = _place_of(error)[: chars_max // 2] if has_place else ""
     # A file name may have surrogates, which are not valid in UTF-8.

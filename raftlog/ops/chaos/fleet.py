@@ -96,9 +96,11 @@ class Fleet:
         }
         self._log = log
         self._copies = copies
+        clients = KINDS[:1] if is_probe else KINDS
+        copiers = COPIERS if copies else ()
         kinds = [
             kind
-            for kind in (*(KINDS[:1] if is_probe else KINDS), *(COPIERS if copies else ()))
+            for kind in (*clients, *copiers)
             if kind.library in self.libraries and (observes or kind.role != "observer")
         ]
         kinds += (Spec("follower-reader", LIBRDKAFKA, f"rd-{rack}", rack=rack) for rack in racks)

@@ -166,7 +166,14 @@ def _fits(condition: FieldCondition, found: Any) -> bool:
         return value.text in ("true", "false")
     if isinstance(found, dict | list):
         return value.text.startswith("{" if isinstance(found, dict) else "[")
-    return value.order(found) is not None
+    return value.order(found) is not None and not _is_day_for_epoch(condition, found)
+
+
+def _is_day_for_epoch(condition: FieldCondition, found: Any) -> bool:
+    """True if a day is compared with a count since 1970. A date such as 20260131 is shorter."""
+    value = condition.value
+    is_day = DAY.fullmatch(value.text) is not None
+    return is_day and value.order(found) is not None and len(exact_json.text_of(found)) > 8
 
 
 def _kind_and_advice(condition: FieldCondition, found: Any) -> tuple[str, str]:
@@ -180,7 +187,7 @@ def _kind_and_advice(condition: FieldCondition, found: Any) -> tuple[str, str]:
         return "objects", f"name one of their fields, as in {path}.{next(iter(found), 'id')}"
     if isinstance(found, list):
         return "lists", f"name one of their items, as in {path}.0"
-    if is_time(found):
+    if is_time(found) or _is_day_for_epoch(condition, found):
         if DAY.fullmatch(text) and condition.value.is_time:
             return "times", f"select a day with {path}>={text} and {path}< the next day"
         return "times", "write a time like 2026-01-31T12:00:00Z or -10m"

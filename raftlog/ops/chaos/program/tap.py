@@ -44,7 +44,7 @@ class Tap:
         self.held_count = 0
         self.drops_answer = False
         self._crash_count = 0
-        self._members: dict[asyncio.StreamReader, str] = {}  # Those of the open connections.
+        self._members: dict[asyncio.StreamReader, str] = {}  # Member ids by open connection.
 
     @property
     def connected_members(self) -> set[str]:
