@@ -310,7 +310,7 @@ def _of_integers(numbers: Sequence[int]) -> Summary:
         frozenset({Form.INTEGER}),
         min(Decimal(largest).adjusted() + 1, TOO_MANY_DIGITS) if largest else 0,
         exceeds_long=least not in INT64 or most not in INT64,
-        exceeds_double=largest > DOUBLE_WHOLE_MAX and not all(map(_is_double, numbers)),
+        exceeds_double=largest > DOUBLE_WHOLE_MAX and not all(map(is_double, numbers)),
     )
 
 
@@ -351,7 +351,7 @@ def _of_numbers(forms: Iterable[Form], numbers: Iterable[str], *, counts_zeros: 
             whole_digits = max(whole_digits, exact.adjusted() + 1)
         is_integer = text.strip().lstrip("+-").isdecimal()
         exceeds_long |= is_integer and int(exact) not in INT64
-        exceeds_double |= not _is_double(int(exact) if is_integer else Raw(text.strip().encode()))
+        exceeds_double |= not is_double(int(exact) if is_integer else Raw(text.strip().encode()))
     return Summary(
         frozenset(forms),
         min(whole_digits, TOO_MANY_DIGITS),
@@ -361,7 +361,7 @@ def _of_numbers(forms: Iterable[Form], numbers: Iterable[str], *, counts_zeros: 
     )
 
 
-def _is_double(number: int | Raw) -> bool:
+def is_double(number: int | Raw) -> bool:
     try:
         exact_double(number)
     except Mismatch:

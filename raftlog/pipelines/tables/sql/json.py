@@ -15,7 +15,7 @@ from raftlog.base.text.compression import START_BYTES, lines_in
 from raftlog.base.text.decoding import NotText
 from raftlog.base.text.display import counted
 from raftlog.base.text.file_kinds import kind_of
-from raftlog.clients.connection.errors import InvalidArgument, file_error, file_errors
+from raftlog.clients.connection.errors import InvalidArgument, file_error
 from raftlog.clients.records.formats.values import parsed
 from raftlog.clients.records.schemas.declared_types import Place, text_of_place
 from raftlog.clients.records.text.input import opened
@@ -25,7 +25,7 @@ from ..decoding import decoded_values
 from ..formats.misfits import name_of
 from ..formats.rule import type_for
 from ..formats.simple_values import DOUBLE_WHOLE_MAX, SAFE_DIGITS
-from ..formats.summary import NOTHING, NUMBERS, SPELLING_NUMBERS, STRINGS, Form, Summary
+from ..formats.summary import NO_VALUES, NOTHING, NUMBERS, SPELLING_NUMBERS, STRINGS, Form, Summary
 from ..formats.types import JSON, is_number
 from ..query_uses import ColumnUses, TableUses, name_in_query
 from ..text_numbers import TextNumber
@@ -33,13 +33,11 @@ from .csv import CELLS_AT_ONCE, FileView, TextColumn, summary_of_texts
 from .dates import DAY, Dates, dates_of
 from .doubts import Doubt
 from .files import FileReference, filename_option, struct_of
+from .long_numbers import has_long_number, long_fractions_in
 from .nested import fields_of, places_where, types_of, values_at, with_replaced
 from .text import quoted_string
 
 JSON_FUNCTIONS: Final = ("read_json", "read_json_auto")
-BLOCK_BYTES: Final = 2**20
-# It also makes a space of each character that can precede a number.
-DIGITS_AS_ZEROS: Final = bytes.maketrans(b"123456789:,[-\t\r\n", b"000000000       ")
 MAP_OF_DATES: Final = re.compile(r"MAP\(.* (DATE|TIMESTAMP)\b")
 
 
@@ -63,12 +61,7 @@ def json_views(
             start = f"from read_json({quoted_string(str(path))}{file.reader_options}"
             try:
                 source, doubts = _read_json(
-                    database,
-                    file,
-                    start,
-                    words,
-                    uses.of_table(file.text),
-                    may_round=not is_file or file.has_partition_columns or _has_long_integer(path),
+                    database, file, path, start, words, uses.of_table(file.text)
                 )
             except duckdb.InvalidInputException:  # A query with a limit may end before that row.
                 query = f"{start}{filename_option(database.sql(f'{start})').columns, words)})"
@@ -143,13 +136,7 @@ def _in_utf_8(file: FileReference, copy: Path) -> Path:
 
 
 def _read_json(
-    database: Any,
-    file: FileReference,
-    start: str,
-    words: Set[str],
-    uses: TableUses,
-    *,
-    may_round: bool,
+    database: Any, file: FileReference, path: Path, start: str, words: Set[str], uses: TableUses
 ) -> Dates:
     """Read a file with DuckDB's sampled types. Later rows widen them.
 
@@ -186,31 +173,43 @@ def _read_json(
         doubts = dates_of(database, file, with_types(found | maps), with_types, words, uses).doubts
         dates = [place for place, kind in kinds.items() if re.search("DATE|TIMESTAMP", kind)]
         return Dates(guessed, doubts + [Doubt(place, problem, is_refusal=False) for place in dates])
-    exact = _with_json_for_large(database, with_types(found)) if may_round else found
-    return dates_of(database, file, with_types(exact), with_types, words, uses)
+    may_round = not {"DOUBLE", "JSON"}.isdisjoint(kinds.values()) and (
+        not os.path.isfile(path) or file.has_partition_columns or has_long_number(path)
+    )
+    exact, doubts = (
+        _exact_types(database, file, path, with_types(found)) if may_round else (found, [])
+    )
+    source, of_dates = dates_of(database, file, with_types(exact), with_types, words, uses)
+    return Dates(source, of_dates + doubts)
 
 
-def _has_long_integer(path: Path) -> bool:
-    """False if a double holds each integer in a file. This is much faster than parsing it."""
-    long_integer = b" " + b"0" * (SAFE_DIGITS + 1)
-    end = b""
-    with file_errors(path), path.open("rb") as source:
-        while block := source.read(BLOCK_BYTES):
-            if long_integer in (text := end + block.translate(DIGITS_AS_ZEROS)):
-                return True
-            end = text[-len(long_integer) :]
-    return False
+def _exact_types(
+    database: Any, file: FileReference, path: Path, query: str
+) -> tuple[dict[str, str], list[Doubt]]:
+    """Return the types with which a query's columns keep all digits, and the fields that can't.
 
-
-def _with_json_for_large(database: Any, query: str) -> dict[str, str]:
-    """Return the types of a query's columns, with JSON wherever a double may round an integer."""
+    DuckDB keeps the digits of an integer in JSON, but those of a fraction only in a decimal.
+    """
     rows = database.sql(query)
-    doubles = [place for place, kind in fields_of(rows) if kind == "DOUBLE"]
-    if not doubles:
-        return types_of(rows)
+    kinds = dict(fields_of(rows))
+    doubles = [place for place, kind in kinds.items() if kind == "DOUBLE"]
     is_large = f"isfinite(_0) and abs(_0) >= {DOUBLE_WHOLE_MAX}"
-    large = places_where(rows, doubles, is_large)
-    return types_of(database.sql(with_replaced(query, dict.fromkeys(large, "null::json"))))
+    exact = dict.fromkeys(places_where(rows, doubles, is_large) if doubles else (), "null::json")
+    doubts = []
+    for place, summary in long_fractions_in(database, path).items():
+        if kinds.get(place) not in ("DOUBLE", "JSON"):
+            continue
+        needed = type_for(summary)
+        if is_number(needed) and not summary.forms & NO_VALUES:
+            exact[place] = f"null::{name_of(needed)}"
+        else:
+            problem = (
+                f"{file.name}: {text_of_place(place)} has fractions with more digits than a "
+                "double, and other values that fit no decimal. To round them, read the file with "
+                f"read_json({quoted_string(file.name)})"
+            )
+            doubts.append(Doubt(place, problem))
+    return types_of(database.sql(with_replaced(query, exact))), doubts
 
 
 def _objects_in(rows: Any) -> set[Place]:
