@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections import Counter
 from decimal import Decimal
 
 import pyarrow as pa
@@ -23,8 +24,6 @@ from tests.pipelines.tables.readers import Readers
 
 PRICES = ['{"v": 10}', '{"v": 20}', '{"v": "12.50"}', '{"v": 30}', '{"v": "100"}']
 FLAT = streams(is_nested=False) | streams(kinds=messy.NUMBER_KINDS, is_nested=False)
-# DuckDB reads a fraction of a JSON file as a double, which has at most 17 digits.
-IN_FILES = [each for each in messy.NUMBER_KINDS if each is not messy.long_fractions]
 SIZES = st.integers(1, 4)
 
 
@@ -208,11 +207,13 @@ def test_sql_computes_as_python_does(records, chunk_rows, sample):
 
 
 @settings(max_examples=settings().max_examples // 2)
-@given(streams(kinds=IN_FILES, is_nested=False))
+@given(streams(kinds=messy.NUMBER_KINDS, is_nested=False))
 @example(['{"v": 9007199254740993}', '{"v": 0.5}'])
 @example(['{"v": 9007199254740993}', '{"v": 0.5}', '{"v": "n/a"}'])
 @example(['{"v": 10000000000000000000007}', '{"v": 1}'])
 @example(['{"v": "9"}', '{"v": "10"}'])
+@example(['{"v": 3.141592653589793238462}', '{"v": "10"}', '{"v": 9007199254740993}'])
+@example(['{"v": 3.141592653589793238462}', '{"v": "n/a"}'])
 def test_a_local_file_computes_like_a_topic(tmp_path_factory, records):
     numbers, _ = numbers_and_words(records)
     if not numbers:
@@ -222,11 +223,20 @@ def test_a_local_file_computes_like_a_topic(tmp_path_factory, records):
     cells = (re.search(r'"v": (?:null|([^,}]+))', each)[1] or "" for each in records)
     (folder / "t.csv").write_text("id,v\n" + "".join(f"1,{each}\n" for each in cells))
     for file in folder.iterdir():
-        row = Readers().sql(f"select sum(v), max(v), count(v + 0) from '{file}'")
+        text = "select sum(v), max(v), count(v + 0) from {}"
+        try:
+            row = Readers().sql(text.format(f"'{file}'"))
+        except ClientError as error:
+            advice = re.search(r"To round them, read the file with (.*)", str(error))
+            assert advice
+            assert "3.141592653589793238462" in file.read_text()
+            assert len(Readers().sql(f"select v from {advice[1]}")) == len(records)
+            continue
         total, most, count = (each[0].as_py() for each in row.columns)
         largest = max(map(abs, numbers))
         assert_close(total, exact_sum(numbers), largest=largest)
-        assert Decimal(str(most)) == max(numbers)
+        # 0.10000000000000001 is the double 0.1, printed with 17 digits.
+        assert Decimal(str(most)) == max(numbers) or f"{most:.17g}" == str(max(numbers))
         assert count == len(numbers)
 
 
@@ -336,6 +346,9 @@ def test_a_subquery_in_a_filter_changes_no_copied_value():
         (["NaN", "1.5"], "select v from {}"),
         (["-Infinity", "6e23"], "select v from {}"),
         (['[{"a": [0.5, 9007199254740993]}]', "[]", "null"], "select v from {}"),
+        (["12345678901234.5678", "1.5"], "select v from {}"),
+        (['[{"a": 0.12345678901234567891}]', '[{"a": 2}]'], "select v from {}"),
+        (["0.30000000000000004", "0.10000000000000001"], "select v from {}"),
         (['"10"', '"n/a"', '"9"'], "select v || '!' from {} order by v"),
     ],
 )
@@ -368,6 +381,37 @@ def test_a_later_value_changes_no_key_of_a_target(condition):
     topic = Readers.of(7, "7", 7.5, "A7", 7, chunk_rows=1)
     target = topic.target(f"select v k from t where {condition}", key=["k"])
     assert [each["key"] for each in target.records] == [b"7", b"7", b"7.5", b"A7", b"7"]
+
+
+@pytest.mark.parametrize("key", [["k"], ["k", "one"]])
+@pytest.mark.parametrize("used", ["2 * v", "v % 2", "v > 0", "abs(v)", "v in (7, 8)"])
+@pytest.mark.parametrize("other", [7.5, "7.5", 2**64])
+def test_a_key_that_is_computed_with_takes_any_number(key, used, other):
+    topic = Readers.of(7, other, 7, chunk_rows=1)
+    text = f"select v k, 1 one, {used} n from t"
+    target = topic.target(text, key=key)
+    first, _, last = (each["key"] for each in target.records)
+    assert first == last
+    assert target.read()["n"].to_pylist() == topic.sql(text)["n"].to_pylist()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "select v, _offset from t union all select v, _offset from t where _offset > 0",
+        "select * from t union all select * from t where _offset > 0",
+        "select v, _offset from t union all by name select _offset, v from t",
+    ],
+)
+def test_a_union_copies_a_field_that_has_its_own_column(text):
+    topic = Readers.of(49, "NA", "DE", chunk_rows=1)
+    assert sorted(topic.target(text).read()["v"].to_pylist()) == sorted(topic.column(text))
+
+
+def test_a_union_with_another_column_follows_the_rule():
+    topic = Readers.of(49, "n/a", "2.5", chunk_rows=1)
+    text = "select v, _offset from t union all select 0.5, _offset from t"
+    assert Counter(topic.target(text).read()["v"].to_pylist()) == Counter(topic.column(text))
 
 
 def test_a_continuous_query_sorts_a_late_word_after_the_numbers():

@@ -244,8 +244,12 @@ class Query:
         if self._options.target is None or self.picks_unnamed_columns or self.is_key(place):
             return False
         nodes = self._tables.nodes
-        # A union casts its columns to one type, and a record casts these parts.
-        if syntax.has_union(nodes) or self.names_in_result(place) & {TIMESTAMP, TOMBSTONE}:
+        names = self.names_in_result(place)
+        # A union casts what meets in a column to one type, and a record casts these parts.
+        if syntax.may_meet_others(nodes, names | {*map(str.lower, place)}) or names & {
+            TIMESTAMP,
+            TOMBSTONE,
+        }:
             return False
         # A window's query may also group or sort by the positions of its columns.
         if not self._is_per_record and (syntax.has_star(nodes) or any(map(self.has_word, place))):

@@ -57,6 +57,8 @@ class SourceTypes(NamedTuple):
     summaries: Mapping[Place, Summary] | None = {}
     # The headers of the records have named the types of these fields, so they are not guessed.
     typed: Places = frozenset()
+    # In these fields of numbers or booleans, written windows have null for a word such as `NA`.
+    nulled: Places = frozenset()
 
     @classmethod
     def of(cls, text: str) -> SourceTypes:
@@ -70,6 +72,7 @@ class SourceTypes(NamedTuple):
             msgspec.json.decode(schema.metadata.get(b"gone", b"null"), type=Places | None),
             _summaries_in(schema.metadata),
             msgspec.json.decode(schema.metadata.get(b"typed", b"[]"), type=Places),
+            msgspec.json.decode(schema.metadata.get(b"nulled", b"[]"), type=Places),
         )
 
     @property
@@ -80,6 +83,7 @@ class SourceTypes(NamedTuple):
             "undecided": self.undecided,
             "gone": self.gone,
             "typed": self.typed,
+            "nulled": self.nulled,
             "summaries": None if self.summaries is None else summaries,
         }
         metadata = {name: msgspec.json.encode(each, order="sorted") for name, each in facts.items()}

@@ -22,6 +22,7 @@ from raftlog.base.text.display import counted
 from raftlog.base.text.passwords import secret_filter
 from raftlog.clients.connection.errors import ClientError, NotAuthorized
 from raftlog.clients.records.record_reader.reader import Events
+from raftlog.clients.records.schemas.declared_types import text_of_place
 from raftlog.pipelines.job_state.bad_records import BadRecords
 from raftlog.pipelines.job_state.open_gaps import as_gap, in_result
 from raftlog.pipelines.job_state.problems import KEEPS_LAST_ROWS, Cause, Problem
@@ -50,7 +51,7 @@ from .position import Facts, Position
 from .query import Query
 from .redo import redo
 from .source import Source, Widened
-from .source_types import TYPES_BYTES_MAX, choose_types
+from .source_types import TYPES_BYTES_MAX, SourceTypes, choose_types
 from .versions import versions_guard
 from .view import View
 from .windows import Windows
@@ -267,6 +268,8 @@ class ContinuousQuery:
         position = self._output.prepare(
             topic, position, is_text=source.is_text, guessed=source.guessed
         )
+        if stored and stored.facts.types:
+            position = self._with_words_restored(position, stored.facts.types)
         if len(types) <= TYPES_BYTES_MAX:  # Otherwise the next start learns them again.
             position = position.with_facts(types=types)
         self._position = self._losses.at_start(position, client.find(query.topic), self._scanner)
@@ -285,6 +288,23 @@ class ContinuousQuery:
                 on_wait=signals.polling,
             )
         return True
+
+    def _with_words_restored(self, position: Position, stored_types: str) -> Position:
+        """Compute all windows again if they have null for words that have become values."""
+        places = SourceTypes.of(stored_types).nulled - self._source.types.nulled
+        if not places:
+            return position
+        names = ", ".join(sorted(map(text_of_place, places)))
+        self._signals.warn(
+            f"{names} has become text, so words such as NA are no longer null in it; "
+            "the windows are computed again"
+        )
+        return position.with_facts(redo_ms=self._first_window_ms())
+
+    def _first_window_ms(self) -> int:
+        """Return the start of the window that has the time of --from."""
+        grid = Grid.of(self._options.window_ms or 1, self._options.time_zone)
+        return max(0, int(grid.starts_of(np.array([self._options.since_ms or 0]))[0]))
 
     def _first_position(self, topic: Topic) -> Position | None:
         """Choose the types. Wait for the first record, unless the query ends at the end."""
@@ -324,10 +344,7 @@ class ContinuousQuery:
 
     def _wanted(self, topic: Topic) -> Offsets:
         """Return the offsets that a first start reads. A start time is that of its whole window."""
-        since_ms = self._options.since_ms or 0
-        grid = Grid.of(self._options.window_ms or 1, self._options.time_zone)
-        since_ms = int(grid.starts_of(np.array([since_ms]))[0])
-        found = self._client.offsets_since(topic, topic.offsets, since_ms)
+        found = self._client.offsets_since(topic, topic.offsets, self._first_window_ms())
         # Records that came meanwhile, or are not committed yet, may put a start after the end.
         return {n: range(min(each.start, each.stop), each.stop) for n, each in found.items()}
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, Final
 
 from raftlog.clients.connection.errors import InvalidArgument
@@ -27,6 +28,38 @@ def has_star(nodes: Nodes) -> bool:
 
 def has_union(nodes: Nodes) -> bool:
     return any(node.get("type") == "SET_OPERATION_NODE" for node in nodes)
+
+
+def may_meet_others(nodes: Nodes, names: Set[str]) -> bool:
+    """True if a union may put a column of these lower-case names under another column."""
+    if not has_union(nodes):
+        return False
+    if any(alias in names for alias, _ in renamed_columns(nodes)):
+        return True
+    for union in (node for node in nodes if node.get("type") == "SET_OPERATION_NODE"):
+        parts = list(select_lists(union))
+        selected = [each for part in parts for each in part]
+        if union["setop_type"] == "UNION_BY_NAME":
+            continue
+        if has_star(selected):  # Its width is unknown, so the parts must select the same.
+            if len(set(map(_without_locations, parts))) > 1 or _has_other_tables(nodes):
+                return True
+            continue
+        for column in zip(*parts, strict=True):
+            found = {each.get("column_names", [""])[-1].lower() for each in column}
+            if len(found) > 1 and found & names:
+                return True
+    return False
+
+
+def _without_locations(selected: Nodes) -> str:
+    return re.sub(r"'query_location\w*': \d+", "", str(selected))
+
+
+def _has_other_tables(nodes: Nodes) -> bool:
+    """True if a star may stand for more than the columns of one topic."""
+    tables = [node["from_table"] for node in nodes if "from_table" in node]
+    return len({each.get("table_name", id(each)) for each in tables}) > 1
 
 
 def selected_names(nodes: Nodes) -> set[str]:

@@ -1,8 +1,9 @@
 """Finds the types that hold both the earlier records of a source and some new ones.
 
 The one rule of formats/rule.py decides, and the stored types stand for the earlier values. If an
-earlier value needs more digits, reading its window again adds them. Rows that are written can't be
-decoded again, so there are two additions:
+earlier value needs more digits, reading its window again adds them. If a word for no value was
+null, and its field becomes text, all windows are computed again. Without windows, rows that are
+written can't be decoded again. So there are two additions:
 
 - A field that the query only copies becomes JSON as soon as its type would change a value. The
   target then has the original values, and its readers apply the rule. They would not if its header
@@ -44,7 +45,7 @@ from raftlog.pipelines.tables.formats.rule import (
     with_shapes,
 )
 from raftlog.pipelines.tables.formats.shapes import Skips
-from raftlog.pipelines.tables.formats.summary import Summary
+from raftlog.pipelines.tables.formats.summary import NO_VALUES, Summary
 from raftlog.pipelines.tables.formats.types import (
     DECIMAL_DIGITS_MAX,
     FIELDS_MAX,
@@ -172,6 +173,17 @@ class Widening:
         for place, kind in simple_types(self.types.fields):
             if changes_forms(kind, summary.at(place)) and self._is_left_to_readers(place):
                 self._try_type(place, JSON)
+        if self._options.window_ms and self._options.target:
+            self._note_null_words(summary)
+
+    def _note_null_words(self, summary: Summary) -> None:
+        nulled = frozenset(
+            place
+            for place, kind in simple_types(self.types.fields)
+            if (is_number(kind) or kind == pa.bool_()) and not covers(self._declared, place)
+            if place in self.types.nulled or summary.at(place).forms & NO_VALUES
+        )
+        self.types = self.types._replace(nulled=nulled)
 
     def _is_left_to_readers(self, place: Place) -> bool:
         """True if the target gets a field without a type. A header would name it as JSON."""
@@ -181,11 +193,15 @@ class Widening:
     def _widen(self, change: Change, summary: Summary) -> None:
         place, old, new = change
         name = name_in_query(place)
-        is_key = self._uses.is_key(place)
+        fields = self.types.fields
+        # One stray word must not turn the key 7 into "7" from then on.
+        is_key = self._uses.is_key(place) and self._uses.accepts(
+            fields, with_type_at(fields, place, JSON)
+        )
         is_operand = name in self._by_name.operands or self._by_name.has_unnamed
         is_computed = is_number(old) and is_operand and self._by_name.may_compare(name)
         if is_key and types.is_integer(old) and new != WHOLE_DECIMAL:
-            new = JSON  # One stray value must not turn the key 7 into 7.0 from then on.
+            new = JSON
         elif old == pa.string() and self._uses.needs_type(self.types.fields, place):
             new = MIXED  # It also holds objects as text.
         if is_number(new) or is_key or not is_computed:

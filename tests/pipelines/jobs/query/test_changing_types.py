@@ -266,3 +266,19 @@ def test_a_column_that_old_events_lack_is_not_gone_until_it_is_dropped(pipeline:
     pipeline.run(query)
     pipeline.send(event(3, "other"))
     assert "the query uses after.amount" in pipeline.run(query, status=1)
+
+
+def test_earlier_windows_get_their_words_back(pipeline: Pipeline) -> None:
+    query = "select code, count(*) n from {topic} group by code"
+    for minute, codes in enumerate([(49,), (49, "NA", None), (33,), ("DE",)]):
+        pipeline.send(*(at(minute, code=code) for code in codes))
+        printed = pipeline.run(query, *BY_MINUTE, "--key", "code")
+    assert "code has become text" in printed
+    rows = judge.latest_rows_in(pipeline.read())
+    assert {(row["window_start"][15], row["code"], row["n"]) for row in rows} == {
+        ("0", "49", 1),
+        *(("1", code, 1) for code in ("49", "NA", None)),
+        ("2", "33", 1),
+        ("3", "DE", 1),
+    }
+    assert "become text" not in pipeline.run(query, *BY_MINUTE, "--key", "code")
