@@ -19,6 +19,7 @@ from raftlog.clients.admin.group_results import (
     Member,
 )
 from raftlog.clients.admin.groups import STATES, TYPES, GroupAdmin
+from raftlog.clients.admin.lag_figures import lag_of
 from raftlog.clients.admin.queries.groups import SHARE
 from raftlog.clients.admin.queries.names import kafka_names
 from raftlog.clients.admin.queries.partitions import grouped, partitions_text
@@ -71,8 +72,8 @@ def list_all(
 ) -> None:
     """List groups with their state, their lag, and the broker that coordinates them.
 
-    The lag is the number of records that a group has not read yet. 700+ means that there are also
-    partitions without a committed offset, whose lag is not known.
+    The lag is the number of records that a group has not read yet. 700+ means at least 700: the
+    lag of some partitions is not known, because they have no committed offset or no leader.
     """
     states = kafka_names(state, STATES, "--state")
     types = kafka_names(kind, TYPES, "--type")
@@ -274,12 +275,16 @@ def print_head(group: GroupDescription, progress: GroupProgress | None) -> None:
 
 
 def lag_text(group: GroupDescription) -> str:
-    """Return the lag as a number, or as a range if the lag of some partitions is unknown."""
-    unknown_count = sum(each.lag is None for each in group.partitions)
-    if not unknown_count:
+    """Return the lag as a number, a range or a lower bound, with the reason for the last two."""
+    lag = lag_of(group.partitions)
+    if group.partitions and lag.most is None:
+        unknown = counted(sum(each.lag_max is None for each in group.partitions), "partition")
+        return "unknown" if lag.least is None else f"{lag} (unknown in {unknown})"
+    if not lag.bound:
         return f"{group.lag:,}"
+    open_count = sum(each.lag is None for each in group.partitions)
     why = "not read yet" if group.type == SHARE else "without a committed offset"
-    return f"{group.lag:,} to {group.lag_max:,} ({counted(unknown_count, 'partition')} {why})"
+    return f"{lag.least:,} to {lag.most:,} ({counted(open_count, 'partition')} {why})"
 
 
 def print_lag_reason(reason: LagReason) -> None:
@@ -317,7 +322,7 @@ def print_partitions(group: GroupDescription) -> None:
 
 
 def summary_row(group: GroupSummary, *, as_json: bool) -> dict[str, Any]:
-    is_lower_bound = group.lag is not None and not group.is_lag_complete
+    is_lower_bound = group.lag is not None and lag_of(group).bound
     lag = f"{group.lag}+" if is_lower_bound and not as_json else group.lag
     return {
         "group": group.name,

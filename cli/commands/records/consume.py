@@ -112,7 +112,12 @@ def consume(
         typer.Option("--partition", "-p", min=0, help="Only this partition. Can be repeated."),
     ] = None,
     key: Annotated[
-        str | None, typer.Option("--key", "-k", help="Only records with this key.")
+        str | None,
+        typer.Option(
+            "--key",
+            "-k",
+            help=r"Only records with this key, or with one that is shown so, such as a\tb.",
+        ),
     ] = None,
     grep: Annotated[
         str | None,

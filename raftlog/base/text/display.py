@@ -24,6 +24,11 @@ def printable(text: str) -> str:
     return text.translate(ESCAPES) if CONTROL_CHARACTERS.search(text) else text
 
 
+def on_one_line(text: str) -> str:
+    """Like `printable`, but also escape tabs and newlines, as `\\t` and `\\n`."""
+    return printable(text).replace("\n", "\\n").replace("\t", "\\t")
+
+
 def counted(count: int, noun: str) -> str:
     """Return a count with its noun: `1 partition`, `2 partitions`."""
     return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"

@@ -7,6 +7,7 @@ Data      topics.py, offsets.py (also deletes records), elections.py, configs.py
           config_losses.py previews the records that a config change makes deletable
           topic_differences.py compares an existing topic with the settings that were asked for
 Clients   groups.py (results in group_results.py, the lag in group_lag.py), transactions.py
+          lag_figures.py says if a lag is exact, or only a bound
           job_groups.py keeps commands and consumers from destroying the position of a job
           offset_files.py reads the saved offsets of a group
 Queues    dead_letter_topics.py checks a dead-letter topic; retry_topics.py names retry topics

@@ -9,6 +9,7 @@ from raftlog.base.grouping import grouped
 from raftlog.base.ids import TopicPartition, is_waiting_topic
 from raftlog.base.system.clocks import wall_ms
 from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.connection.errors import ClientError
 
 from .group_results import GroupDescription, GroupPartition, GroupSummary, Member
 from .holdups import Holdup
@@ -23,7 +24,10 @@ def summaries_with_lag(brokers: Brokers, groups: Sequence[GroupSummary]) -> list
     commits = commits_by_group(
         brokers, {group.name: group.coordinator for group in groups if group.type != SHARE}
     )
-    shared = share_offsets(brokers, [group.name for group in groups if group.type == SHARE])
+    errors: dict[str, ClientError] = {}  # Of the share groups with partitions that are left out.
+    shared = share_offsets(
+        brokers, [group.name for group in groups if group.type == SHARE], errors=errors
+    )
     committed = {name: _offsets(each) for name, each in commits.items()}
     bounds = Bounds(brokers, committed.values())
     found = []
@@ -35,17 +39,23 @@ def summaries_with_lag(brokers: Brokers, groups: Sequence[GroupSummary]) -> list
             for key in bounds.partitions_of(offsets)
         ]
         pairs += [(offset.lag, offset.lag) for offset in shared.get(group.name, {}).values()]
-        known = [lag for lag, _ in pairs if lag is not None]
-        lag_max = sum(most or 0 for _, most in pairs)
-        found.append(
-            replace(
-                group,
-                lag=sum(known) if known else None,
-                lag_max=lag_max if known or lag_max else None,
-                is_lag_complete=len(known) == len(pairs),
-            )
-        )
+        if group.name in errors:
+            pairs.append((None, None))
+        found.append(with_lag(group, pairs))
     return found
+
+
+def with_lag(group: GroupSummary, pairs: Sequence[tuple[int | None, int | None]]) -> GroupSummary:
+    """Return the group with the sums of `pairs`, the lag and the largest lag of each partition."""
+    lags = [lag for lag, _ in pairs if lag is not None]
+    largest = [most for _, most in pairs if most is not None]
+    return replace(
+        group,
+        lag=sum(lags) if lags else None,
+        lag_max=sum(largest) if largest else None,
+        is_lag_complete=len(lags) == len(pairs),
+        is_lag_bounded=len(largest) == len(pairs),
+    )
 
 
 def with_partitions(

@@ -15,7 +15,8 @@ class GroupSummary:
 
     `lag` is the number of unread records in the partitions whose lag is known, or None if there are
     none. `lag_max` also counts all records of the partitions without a committed offset.
-    `is_lag_complete` is True if the lag of every partition is known.
+    `is_lag_complete` is True if the lag of every partition is known. `is_lag_bounded` is False if
+    the lag may exceed `lag_max`, for example because a partition has no leader.
     """
 
     name: str
@@ -26,6 +27,7 @@ class GroupSummary:
     lag: int | None = None
     lag_max: int | None = None
     is_lag_complete: bool = False
+    is_lag_bounded: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +101,10 @@ class GroupDescription:
 
     @property
     def lag_max(self) -> int:
-        """The lag if the group reads each partition without a committed offset from its start."""
+        """The lag if the group reads each partition without a committed offset from its start.
+
+        It is an upper bound only if every partition has a `lag_max`.
+        """
         return sum(partition.lag_max or 0 for partition in self.partitions)
 
 

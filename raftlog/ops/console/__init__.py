@@ -35,7 +35,6 @@ Records:
     damage.py          damaged partitions, and the records that a page has skipped
 Figures:
     rates.py, lags.py  write rates and consumer lag over time
-    lag_figures.py     a lag as text, which says if it is only a bound
     timeline.py        controllers, leaders and ISRs over time
     node_metrics.py    figures that only the nodes' metrics have
     archive.py         the age of the backup, and where tiered records are stored

@@ -7,7 +7,7 @@ from typing import Final
 
 from markupsafe import Markup, escape
 
-from raftlog.base.text.display import printable, size_text
+from raftlog.base.text.display import on_one_line, printable, size_text
 from raftlog.clients.records.text.output_formats import indented_json
 
 PREVIEW_LENGTH: Final = 400
@@ -51,6 +51,11 @@ def preview(content: bytes) -> str:
         text = ESCAPED.sub(letter_of, text)
     is_cut = len(text) > PREVIEW_LENGTH or len(content) > BYTES_PER_CHARACTER_MAX * PREVIEW_LENGTH
     return printable(text[:PREVIEW_LENGTH]) + ("…" if is_cut else "")
+
+
+def key_preview(key: bytes) -> str:
+    """Return the beginning of a key, in a form that the filter for keys accepts."""
+    return on_one_line(cut(key.decode(errors="backslashreplace"), PREVIEW_LENGTH))
 
 
 def letter_of(escape_in_json: re.Match[str]) -> str:

@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from raftlog.base.text.display import counted, duration_text, iso_time, printable, size_text
+from raftlog.clients.admin.lag_figures import lag_of
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import (
     ClientError,
@@ -30,8 +31,7 @@ from raftlog.pipelines.job_state.kinds import KINDS, properties_of
 
 from .accounts import Account
 from .cluster import Busy, Cluster
-from .lag_figures import lag_of
-from .markup import preview, readable
+from .markup import key_preview, preview, readable
 from .proxied import ROOT
 from .refill import Submitted, with_input
 
@@ -225,6 +225,7 @@ def environment() -> Environment:
         "counted": counted,
         "data": printable,
         "duration": duration_text,
+        "key_preview": key_preview,
         "lag": lag_of,
         "number": lambda value: "-" if value is None else f"{value:,}",
         "part": path_part,

@@ -17,39 +17,64 @@ from raftlog.clients.records.text.record_types import Consumed
 
 ABORTED: Final = "aborted"
 HELD_BACK: Final = "held back"  # The record is in an open transaction, or after one.
+DELETED: Final = "deleted"  # The record was held back, and is no longer in the log.
 FETCH_BYTES: Final = 64 * 1024  # The matches of a search may be far apart.
 
 
 class Uncommitted(NamedTuple):
-    """`states` has ABORTED or HELD_BACK by partition and offset, and no other records."""
+    """`states` has ABORTED, HELD_BACK or DELETED by partition and offset, and no other records."""
 
     states: Mapping[tuple[int, int], str]
-    note: str | None  # About an open transaction.
+    held_from: Mapping[TopicPartition, int]  # The first offset that an open transaction hides.
+
+    @property
+    def note(self) -> str | None:
+        """The note about an open transaction."""
+        return transaction_note(self.held_from) if self.held_from else None
 
 
 def find_uncommitted(
-    brokers: Brokers, partitions: Collection[TopicPartition], records: Sequence[Consumed]
+    brokers: Brokers,
+    partitions: Collection[TopicPartition],
+    records: Sequence[Consumed],
+    held: Collection[tuple[int, int]] = (),
 ) -> Uncommitted:
-    """Look at some records of one topic, and at its open transactions. Raises ClientError."""
+    """Look at some records of one topic, and at its open transactions. Raises ClientError.
+
+    `held` has the partitions and offsets of records that were held back when they were read. They
+    stay so until their outcome is known.
+    """
     edges = require(edges_of(brokers, list(partitions)))
     hidden = {key: each.stable_end for key, each in edges.items() if each.stable_end < each.end}
-    states = {}
+    keys = {key.partition: key for key in partitions}
+    states = dict.fromkeys(held, HELD_BACK)
     decided: dict[TopicPartition, list[int]] = defaultdict(list)
-    for record in records:
-        key = TopicPartition(record.topic, record.partition)
-        if key in hidden and record.offset >= hidden[key]:
-            states[record.partition, record.offset] = HELD_BACK
+    for partition, offset in (*held, *((each.partition, each.offset) for each in records)):
+        if (key := keys.get(partition)) is None:
+            continue
+        if key in hidden and offset >= hidden[key]:
+            states[partition, offset] = HELD_BACK
+        elif offset >= edges[key].start:
+            decided[key].append(offset)
+        elif (partition, offset) in states:
+            states[partition, offset] = DELETED
+
+    for place, is_committed in _outcomes(brokers, decided).items():
+        if is_committed:
+            states.pop(place, None)
         else:
-            decided[key].append(record.offset)
-    states |= dict.fromkeys(_aborted_among(brokers, decided), ABORTED)
-    return Uncommitted(states, transaction_note(hidden) if hidden else None)
+            states[place] = ABORTED
+    return Uncommitted(states, hidden)
 
 
-def _aborted_among(
+def _outcomes(
     brokers: Brokers, offsets: Mapping[TopicPartition, list[int]]
-) -> list[tuple[int, int]]:
-    """Return the partitions and offsets that are in no committed batch. Raises ClientError."""
-    aborted = []
+) -> dict[tuple[int, int], bool]:
+    """Return, by partition and offset, whether a record is in a committed batch.
+
+    Records that can't be read are left out. Raises ClientError.
+    """
+    outcomes = {}
     leaders = brokers.leaders({key.topic for key in offsets}) if offsets else None
     while offsets:
         fetched = fetch(
@@ -70,7 +95,7 @@ def _aborted_among(
                 for offset in offsets[key]:
                     if offset >= found.end_offset:
                         left.setdefault(key, []).append(offset)
-                    elif not any(offset in batch for batch in kept):
-                        aborted.append((key.partition, offset))
+                    else:
+                        outcomes[key.partition, offset] = any(offset in batch for batch in kept)
         offsets = {} if left == offsets else left
-    return aborted
+    return outcomes

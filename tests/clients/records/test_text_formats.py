@@ -342,6 +342,27 @@ def test_filters(conditions: dict[str, Any], is_wanted: bool) -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("key", "wanted", "is_found"),
+    [
+        (b"a\tb", r"a\tb", True),
+        (rb"a\tb", r"a\tb", True),
+        (b"a\tb", "a\tb", True),
+        (rb"a\tb", "a\tb", False),
+        (b"a\tb", rb"a\tb", False),  # Bytes are exact.
+        (b"a\nb", r"a\tb", False),
+        (b"\t\x1b\xff", "\t\\u001b\\xff", True),  # As a terminal shows it.
+        (b"\\\xff", "\\\udcff", True),  # As a shell passes it.
+        (b"A", r"\x41", False),
+        (None, r"\t", False),
+    ],
+)
+def test_a_key_matches_itself_and_how_it_is_shown(
+    key: bytes | None, wanted: str | bytes, is_found: bool
+) -> None:
+    assert compile_filter(key=wanted, grep=None, where=None)(ORDER._replace(key=key)) is is_found
+
+
 def test_a_record_without_json_has_no_fields() -> None:
     for value in (None, b"", b"text", b"\xff", b"[" * 100_000):
         assert not compile_filter(key=None, grep=None, where=["a=1"])(ORDER._replace(value=value))

@@ -55,6 +55,21 @@ CASES: Final[list[tuple[str, str, list[int] | str]]] = [
     ("grep", "two lines", [3]),
     ("grep", "u0026", [1]),
 ]
+# A key, and what the list shows for it.
+KEYS: Final = [
+    (b"a\tb", r"a\tb"),
+    (rb"a\tb", r"a\tb"),
+    (b"a\nb", r"a\nb"),
+    (b"a\r\n", r"a\u000d\n"),
+    (b"\x1b[0m\0", r"\u001b[0m\u0000"),
+    ("\x85\x7f".encode(), r"\u0085\u007f"),
+    (b"\xff\xfe", r"\xff\xfe"),
+    (b"C:\\temp\t\xff" + "ü".encode(), r"C:\temp\t\xffü"),
+    (b" a  b ", " a  b "),
+    (b"\t" + b"x" * 200, r"\t" + "x" * 200),
+    (rb'{"name":"M\u00fcller"}', r'{"name":"M\u00fcller"}'),
+    (b"<a&b>", "<a&b>"),
+]
 
 
 class Site(NamedTuple):
@@ -77,7 +92,7 @@ def site(admin_cluster: Served) -> Iterator[Site]:
 def by_command(site: Site, kind: str, text: str, is_refused: bool) -> list[int] | str:
     words = "-b", site.servers, "consume", site.topic, "--json", f"--{kind}", text
     output, errors = run_here(*words, status=2 if is_refused else 0)
-    offsets = [json.loads(line)["offset"] for line in output.splitlines()]
+    offsets = [json.loads(line)["offset"] for line in output.encode().splitlines()]
     return offsets or (errors if is_refused else [])
 
 
@@ -91,7 +106,7 @@ def by_python(site: Site, kind: str, text: str, _is_refused: bool) -> list[int] 
 
 
 def by_list(site: Site, kind: str, text: str, _is_refused: bool, page: str = "") -> list[int] | str:
-    filters = {"where" if kind == "where" else "text": text, "from": "oldest"}
+    filters = {"text" if kind == "grep" else kind: text, "from": "oldest"}
     answer = site.browser.get(f"/topics/{site.topic}{page}", params=filters)
     if answer.status_code == 400:
         return html.unescape(answer.text)
@@ -119,3 +134,17 @@ def test_a_filter_means_what_it_shows(
 )
 def test_text_is_no_pattern_and_ignores_case(site: Site, text: str, offsets: list[int]) -> None:
     assert by_list(site, "grep", text, False) == offsets
+
+
+def test_a_key_is_found_as_it_is_shown(site: Site) -> None:
+    site = site._replace(topic=unique("keys"))
+    site.admin.create_topic(site.topic, partitions=1)
+    site.admin.produce(site.topic, [Record("v", key=key) for key, _ in KEYS])
+
+    page = site.browser.get(f"/topics/{site.topic}?from=oldest").text
+    cells = re.findall(r'<td class="data key">(?:<q[^>]*>)?([^<]*)', page)
+    assert list(map(html.unescape, cells)) == [shown for _, shown in KEYS]
+    for typed in dict.fromkeys(shown for _, shown in KEYS):
+        offsets = [offset for offset, (_, shown) in enumerate(KEYS) if shown == typed]
+        for select in (by_command, by_python, by_list, by_export):
+            assert select(site, "key", typed, False) == offsets, (typed, select)

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 
 import pytest
 from command_line import Served, unique
+from confluent_kafka import Producer
 from starlette.testclient import TestClient
 
 from raftlog import Admin
 from raftlog.base.ids import TopicPartition
 from raftlog.clients.connection.session import Session
-from raftlog.ops.console.pages.live import RECORDS_PER_POLL, notes_on_removed
+from raftlog.ops.console.pages.live import HELD_PER_POLL_MAX, RECORDS_PER_POLL, notes_on_removed
 from raftlog.ops.console.server import make_app
 
 
@@ -74,6 +75,42 @@ def test_a_topic_that_was_created_again_is_not_continued(
     assert answer.status_code == 404
     assert "created again: reload the page" in answer.text
     assert browser.get(poll_address(browser.get(f"/topics/{topic}").text)).status_code == 200
+
+
+def test_a_poll_says_what_became_of_rows_that_were_held_back(
+    browser: TestClient, admin: Admin, admin_cluster: Served, topic: str
+) -> None:
+    settings = {"bootstrap.servers": admin_cluster.bootstrap_servers, "transactional.id": topic}
+    producer = Producer(settings)
+    producer.init_transactions(60)
+
+    def begin() -> None:
+        producer.begin_transaction()
+        producer.produce(topic, "v")
+        assert producer.flush(60) == 0
+
+    def marks(held: str) -> list[str]:
+        answer = browser.get(f"{address}&held={held}").text
+        return re.findall(r'<p data-place="[^"]*">(?:<span[^>]*>)?([^<]*)', answer)
+
+    begin()
+    admin.produce(topic, ["plain"])
+    address = poll_address(browser.get(f"/topics/{topic}").text)
+    assert marks("0.0-0.1") == ["held back", "held back"]
+
+    producer.abort_transaction(60)
+    begin()
+    producer.commit_transaction(60)
+    begin()
+    assert marks("0.0-0.1-0.3-0.5") == ["aborted", "", "", "held back"]
+    assert 'data-held-from="0.5"' in browser.get(address).text
+
+    admin.delete_records(topic, before_offset=1)
+    assert marks("0.0-0.1") == ["deleted", ""]
+    assert marks("0.99-7.0") == ["held back", "held back"]
+    assert len(marks("-".join(f"0.{offset}" for offset in range(500)))) == HELD_PER_POLL_MAX
+    assert browser.get(f"{address}&held=0.x").status_code == 400
+    producer.commit_transaction(60)
 
 
 def test_records_that_the_log_has_lost_are_reported() -> None:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from raftlog.base.text import exact_json
 from raftlog.base.text.decoding import encode_argument
+from raftlog.base.text.display import on_one_line, printable
 from raftlog.base.text.spelling import Spelling, as_option
 from raftlog.clients.connection.errors import ClientError, InvalidArgument, as_invalid_argument
 from raftlog.clients.records.text.record_types import Consumed, WithAlternative
@@ -49,8 +50,7 @@ def compile_filter(
     """
     conditions: list[Callable[[Consumed], bool]] = []
     if key is not None:
-        wanted = encode_argument(key) if isinstance(key, str) else key
-        conditions.append(_in_any_form(lambda record: record.key == wanted))
+        conditions.append(_in_any_form(_with_key(key)))
     if grep is not None:
         conditions.append(_in_any_form(_matching(grep, spell("grep"))))
     if where:
@@ -77,6 +77,25 @@ def _in_any_form(is_met: Callable[[Consumed], bool]) -> Callable[[Consumed], boo
     return lambda record: (
         is_met(record) or (isinstance(record, WithAlternative) and is_met(record.alternative()))
     )
+
+
+def _with_key(key: str | bytes) -> Callable[[Consumed], bool]:
+    """Return a condition for the key itself. A string also matches the keys that are shown as it.
+
+    A terminal and the console show control characters and bytes that are not UTF-8 as escapes.
+    """
+    wanted = encode_argument(key) if isinstance(key, str) else key
+    if isinstance(key, bytes) or BACKSLASH not in wanted:
+        return lambda record: record.key == wanted
+
+    def matches(record: Consumed) -> bool:
+        # An escape is longer than what it stands for.
+        if record.key is None or len(record.key) >= len(wanted):
+            return record.key == wanted
+        text = record.key.decode(errors="backslashreplace")
+        return key in (printable(text), on_one_line(text))
+
+    return matches
 
 
 def _matching(grep: str, what: str) -> Callable[[Consumed], bool]:

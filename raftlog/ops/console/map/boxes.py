@@ -10,6 +10,7 @@ from typing import Final
 
 from raftlog.base.text.display import counted, duration_text
 from raftlog.clients.admin.bookkeeping import is_read_by
+from raftlog.clients.admin.lag_figures import lag_of
 from raftlog.clients.admin.queries.groups import WITHOUT_MEMBERS
 from raftlog.ops.doctor.findings import Finding, Level
 from raftlog.pipelines.job_state.group_verdict import group_verdict
@@ -20,7 +21,6 @@ from raftlog.pipelines.job_state.owners import is_bookkeeping
 from raftlog.pipelines.job_state.problems import CAUSES, Cause, Problem
 from raftlog.pipelines.job_state.reports import JobStatus, idle_since_ms
 
-from ..lag_figures import lag_of
 from .survey import Survey
 
 FOLDED_MIN: Final = 3  # So many topics with the same writers and readers become one box.
@@ -178,7 +178,8 @@ class _Builder:
         role = self._survey.groups[name]
         summary = self._survey.summaries[name]
         box = self._add("group", role.kind, name)
-        box.lag, box.lag_bound = lag_of(summary)
+        lag = lag_of(summary)
+        box.lag, box.lag_bound = lag.records, lag.bound
         has_members = summary.state not in WITHOUT_MEMBERS
         # Without members, it may be a reset that moves the offsets.
         box.rate = self._rate([f"group {name}"]) if has_members else None

@@ -7,6 +7,7 @@ const LIVE_MS = 1000;
 const SEARCH_PAUSE_MS = 100;
 const LATE_MS = 5000;
 const ROWS_MAX = 500;
+const HELD_PER_POLL_MAX = 100;
 
 const section = document.getElementById("records");
 let table = section.querySelector("table.records"); // A search that continues replaces both.
@@ -92,16 +93,20 @@ if (section.querySelector("#searching")) repeat(continueSearch, SEARCH, { pauseM
 
 const button = document.getElementById("live");
 let isLive = false;
+let heldFrom = new Map(); // By partition, the first offset that an open transaction hid at the last poll.
 
 // One loop calls this as long as the page is open, so two requests never start from the same position.
 async function poll() {
   if (!isLive) return;
   const late = setTimeout(() => isLive && showLate(SOURCE), LATE_MS);
-  const { text, reason, status } = await request(`${table.dataset.live}&after=${table.dataset.ends}&topic_id=${body.dataset.topicId}`);
+  const position = `after=${table.dataset.ends}&topic_id=${body.dataset.topicId}&held=${releasedPlaces().join("-")}`;
+  const { text, reason, status } = await request(`${table.dataset.live}&${position}`);
   clearTimeout(late);
   if (!isLive) return;
   if (!reason) {
-    add(parsed(text).getElementById("new"));
+    const answer = parsed(text);
+    updateMarks(answer);
+    add(answer.getElementById("new"));
     showFresh(SOURCE);
   } else if (status === 0 || status >= 500) {
     showStale(reason, SOURCE);
@@ -109,6 +114,30 @@ async function poll() {
     setLive(false);
     showStale(`Live has stopped: ${reason}`, SOURCE);
   }
+}
+
+// Parses offsets by partition, such as "0.1200-3.17".
+function offsetsOf(text) {
+  return new Map(text.split("-").map((place) => place.split(".")));
+}
+
+// The rows that are marked as held back, but that no open transaction hides any more. The oldest come first.
+function releasedPlaces() {
+  const places = [...table.querySelectorAll("[data-held]")].map((mark) => mark.dataset.held);
+  const released = places.filter((place) => {
+    const [partition, offset] = place.split(".");
+    return !heldFrom.has(partition) || Number(offset) < Number(heldFrom.get(partition));
+  });
+  return released.reverse().slice(0, HELD_PER_POLL_MAX);
+}
+
+function updateMarks(answer) {
+  heldFrom = offsetsOf(answer.getElementById("new").dataset.heldFrom);
+  for (const found of answer.querySelectorAll("[data-place]")) {
+    table.querySelector(`[data-held="${found.dataset.place}"]`)?.replaceWith(...found.children);
+  }
+  const [note, newNote] = [document, answer].map((page) => page.getElementById("open-transaction"));
+  if (!note.isEqualNode(newNote)) note.replaceWith(newNote);
 }
 
 function add(found) {
@@ -124,7 +153,7 @@ function add(found) {
 
 // Makes "Older" begin with the rows that were removed from the list. The page's own link would skip them.
 function continueBelowLastRow() {
-  const offsets = new Map(table.dataset.ends.split("-").map((end) => end.split(".")));
+  const offsets = offsetsOf(table.dataset.ends);
   for (const row of body.querySelectorAll(":scope > tr[id]")) offsets.set(...row.id.slice(1).split("-"));
   const address = new URL(location.href);
   for (const name of ["live", "after", "search"]) address.searchParams.delete(name);

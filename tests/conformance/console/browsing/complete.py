@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from command_line import unique
+from confluent_kafka import Producer
 from playwright.sync_api import Page, expect
 
 from raftlog import Admin, Record
@@ -84,6 +85,45 @@ class Checks:
         expect(page.locator(".pager")).to_contain_text("Live keeps the newest 500 rows")
         page.locator(".pager a", has_text="Older").click()
         expect(rows.first).to_have_id("r0-49")
+
+    def test_live_follows_the_transactions_of_its_rows(self, cluster: Cluster, page: Page) -> None:
+        cluster.create_topic(topic := unique("live"), partitions=2)
+        held = page.locator("table.records .tag", has_text="held back")
+        note = page.get_by_text("an open transaction hides")
+
+        def begin(partition: int, count: int) -> Producer:
+            servers = cluster.bootstrap_servers
+            producer = Producer({"bootstrap.servers": servers, "transactional.id": unique("id")})
+            producer.init_transactions(60)
+            producer.begin_transaction()
+            for _ in range(count):
+                producer.produce(topic, "v", partition=partition)
+            assert producer.flush(60) == 0
+            return producer
+
+        page.goto(f"/topics/{topic}?live=1")
+        expect(note).to_have_count(0)
+        # More rows than one poll looks at again. They must not keep the later ones waiting.
+        first, second = begin(0, 120), begin(1, 2)
+        expect(held).to_have_count(122)
+
+        second.abort_transaction(60)
+        expect(page.locator("tr[id^=r1-] .tag")).to_have_text(["aborted", "aborted"])
+        expect(note).to_be_visible()
+        first.commit_transaction(60)
+        expect(page.locator("tr[id^=r0-] .tag")).to_have_count(0)
+        expect(note).to_have_count(0)
+
+    def test_a_key_is_found_by_what_the_list_shows(self, cluster: Cluster, page: Page) -> None:
+        cluster.create_topic(topic := unique("keys"), partitions=1)
+        with Admin(cluster.bootstrap_servers, timeout_s=60) as admin:
+            admin.produce(topic, [Record("v", key=key) for key in (b"a", b" a\tb  \r\n\xff")])
+
+        page.goto(f"/topics/{topic}")
+        page.locator("input[name=key]").fill(page.locator("#r0-1 .key").inner_text())
+        page.get_by_role("button", name="Show").click()
+        expect(page.locator("table.records tr[id]")).to_have_count(1)
+        expect(page.locator("#r0-1")).to_be_visible()
 
     def test_live_says_why_it_is_not_current(self, cluster: Cluster, page: Page) -> None:
         topic = unique("live")

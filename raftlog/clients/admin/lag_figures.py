@@ -1,11 +1,11 @@
-"""PURE. A lag as all pages show it, which says if the number is only a bound."""
+"""PURE. A lag as the commands and the console show it, which says if it is only a bound."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from raftlog.clients.admin.group_results import GroupPartition, GroupSummary
+from .group_results import GroupPartition, GroupSummary
 
 UP_TO: Final = "up to "
 AT_LEAST: Final = "at least "
@@ -16,10 +16,25 @@ REASONS: Final = {
 
 
 class Lag(NamedTuple):
-    """A number of records, or None if it is unknown. `bound` is the text before the number."""
+    """The bounds of a lag, in records.
 
-    records: int | None
-    bound: str = ""
+    `least` is None if no partition has a bound. `most` is None if any partition has none.
+    """
+
+    least: int | None
+    most: int | None
+
+    @property
+    def records(self) -> int | None:
+        """The number to show, or None if nothing is known."""
+        return self.least if self.most is None else self.most
+
+    @property
+    def bound(self) -> str:
+        """The text before `records`. It is empty for an exact number."""
+        if self.least == self.most:
+            return ""
+        return AT_LEAST if self.most is None else UP_TO
 
     @property
     def reason(self) -> str:
@@ -33,12 +48,12 @@ class Lag(NamedTuple):
 def lag_of(found: GroupSummary | Sequence[GroupPartition]) -> Lag:
     """Return the lag of a group in a list, or in some of its partitions."""
     if isinstance(found, GroupSummary):
-        least, most, is_complete = found.lag or 0, found.lag_max, found.is_lag_complete
+        least, most, is_bounded = found.lag or 0, found.lag_max, found.is_lag_bounded
     else:
         known = [each.lag_max for each in found if each.lag_max is not None]
         least = sum(each.lag or 0 for each in found)
         most = sum(known) if known else None
-        is_complete = len(known) == len(found)
+        is_bounded = len(known) == len(found)
     if most is None:
-        return Lag(None)
-    return Lag(most, UP_TO if least < most else "" if is_complete else AT_LEAST)
+        return Lag(None, None)
+    return Lag(least, most if is_bounded else None)
