@@ -193,7 +193,7 @@ class _Builder:
         box.state, box.health, problem = group_verdict(
             role.kind,
             has_members=has_members,
-            lag=box.lag,
+            lag=lag.most if lag.records == 0 else lag.records,  # "At least 0" says nothing.
             partition_count=sum(self._survey.partition_counts.get(each, 0) for each in role.reads),
             still_s=self._survey.still_s.get(f"group {name}", 0),
             waited_s=box.waited_s,
