@@ -239,9 +239,11 @@ class ChaosCluster:
                 )
             except OSError as error:
                 links.close()
+                advice = "stop the program that has it, or choose another --base-port"
+                if isinstance(error, PermissionError):
+                    advice = "choose a --base-port above 1023"
                 raise ClientError(
-                    f"can't listen on port {public}: {os.strerror(error.errno or 0)}; "
-                    "stop the program that has it, or choose another --base-port"
+                    f"can't listen on port {public}: {os.strerror(error.errno or 0)}; {advice}"
                 ) from None
 
     def _make_namespaces(self, numbers: Sequence[int], seed: int) -> Namespaces:

@@ -6,6 +6,7 @@ import inspect
 import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from importlib import resources
 from pathlib import Path
 from typing import Any, Final
@@ -49,6 +50,11 @@ def load(name: str) -> Scenario:
         with file_errors(name, NotText):
             return parse(read_text(name), Path(name).name)
     scenarios = load_all()
+    whole = scenarios["program"]
+    for part in whole.parts:  # A verdict names these, so that one can be repeated alone.
+        scenarios.setdefault(
+            part.name, replace(whole, name=part.name, title=part.title, parts=(part,))
+        )
     if name not in scenarios:
         raise InvalidArgument(
             f"no such scenario: {name!r}; the scenarios are {', '.join(scenarios)}"

@@ -53,12 +53,54 @@ PLANTED = {
     "quix": (OF_QUIX, (*QUIX, "exactly-once"), None),
     "quix-no-transactions": (OF_QUIX, (*QUIX, "at-least-once"), "only a transaction"),
 }
+# Other programs and scenarios. They get one seed.
+KCAT = "kcat -b $KAFKA_BOOTSTRAP_SERVERS -K: -u"
+FURTHER = {
+    "commits-rarely": (
+        (*PIPE, "--scenario", "crash-before-write"),
+        (*BILLING, "commits-rarely"),
+        "commits an offset before",
+    ),
+    "dead-letters": ((*PIPE, "--scenario", "refused-writes"), (*BILLING, "dead-letters"), None),
+    "new-protocol": (PIPE, (*BILLING, "new-protocol"), None),
+    "kill-majority": (
+        (*PIPE, "--scenario", "kill-majority", "--minutes", "0", "--restarts"),
+        (*BILLING, "right"),
+        None,
+    ),
+    "rolling-restart": (
+        (*PIPE, "--scenario", "rolling-restart", "--minutes", "0", "--restarts"),
+        (*BILLING, "right"),
+        None,
+    ),
+    "random": ((*PIPE, "--random", "--minutes", "0.5", "--restarts"), (*BILLING, "right"), None),
+    "kcat": (
+        (*PIPE, "--scenario", "crash-before-write"),
+        (
+            "sh",
+            "-c",
+            f"{KCAT} -G billing -X auto.offset.reset=earliest orders | {KCAT} -P -t invoices",
+        ),
+        "commits an offset before",
+    ),
+    "printed": (
+        (*PRODUCER, "--printed", "ids", "--scenario", "crash-before-write"),
+        ("sh", "-c", f"exec {shlex.join(BILLING)} producer-prints-first >> ids"),
+        "before the broker",
+    ),
+}
+CASES = [
+    *(
+        pytest.param(*each, n, id=f"seed{n}-{name}")
+        for n in range(10)
+        for name, each in PLANTED.items()
+    ),
+    *(pytest.param(*each, 0, id=f"further-{name}") for name, each in FURTHER.items()),
+]
 
 
-@pytest.mark.parametrize("name", PLANTED)
-@pytest.mark.parametrize("number", range(10), ids="seed{}".format)
-def test_only_a_service_with_a_bug_fails(tmp_path, name, number):
-    options, command, cause = PLANTED[name]
+@pytest.mark.parametrize(("options", "command", "cause", "number"), CASES)
+def test_only_a_service_with_a_bug_fails(tmp_path, options, command, cause, number):
     if not (shutil.which(command[0]) and all(command)):
         pytest.skip(f"{command[0]} or its libraries are not installed")
     verdict = verdict_of(tmp_path, "--seed", str(number), *options, "--", *command)

@@ -12,6 +12,7 @@ from raftlog_cli.terminal.chaos_view import screen
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.ops.chaos.options import make_options
 from raftlog.ops.chaos.program.arrivals import PrintedIds, Query
+from raftlog.ops.chaos.program.feed import Examples
 from raftlog.ops.chaos.program.instances import Instance, Instances, with_last_lines
 from raftlog.ops.chaos.program.ledger import Arrival, Expected
 from raftlog.ops.chaos.program.plan import Program
@@ -19,6 +20,7 @@ from raftlog.ops.chaos.program.tap import Tap
 from raftlog.ops.chaos.program.traffic import Traffic
 from raftlog.ops.chaos.program.trial import Trial
 from raftlog.ops.chaos.run import ChaosRun
+from raftlog.ops.chaos.scenario_files import load
 from raftlog.ops.chaos.timeline import Timeline
 from tests.ops.chaos.program_runs import PIPE
 from tests.waiting import eventually
@@ -156,3 +158,15 @@ def test_an_interrupted_run_lets_the_program_clean_up(tmp_path):
     eventually(output.read_bytes, "the start of the program")
     instances.close()
     assert output.read_bytes().split() == [b"ready", b"stopped"]
+
+
+@pytest.mark.parametrize("content", [b"n,name\n1,caf\xe9\n", b"a,b\n1,2\n3\n"])
+def test_bad_examples_get_advice_without_options(tmp_path, content):
+    (path := tmp_path / "orders.csv").write_bytes(content)
+    with pytest.raises(InvalidArgument, match=r"orders\.csv: line \d: [^;]+; save the [^;]+$"):
+        Examples(path, None)
+
+
+def test_a_part_of_the_built_in_scenario_runs_alone():
+    scenario = load("zombie")
+    assert [each.name for each in scenario.rounds] == ["zombie"]

@@ -10,6 +10,7 @@ import pytest
 from raftlog.base.codes import ApiKey
 from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.ops.chaos.options import make_options
+from raftlog.ops.chaos.program import arrivals as arrivals_module
 from raftlog.ops.chaos.program import trial as trial_module
 from raftlog.ops.chaos.program.actions import Inapplicable, ProgramFaults
 from raftlog.ops.chaos.program.feed import first_number_after, partition_of
@@ -39,7 +40,9 @@ class Bench:
         self.trial = Trial(
             program, self.tap, Timeline(), None, servers="", directory=directory, **common
         )
-        self.faults = ProgramFaults(self.trial, Timeline(), None, **common)
+        timeline = Timeline()
+        monkeypatch.setattr(Timeline, "now_s", lambda _: self.now_s)
+        self.faults = ProgramFaults(self.trial, timeline, None, **common)
         self.expected = self.trial._expected
         self.arrivals = []
         self.trial._results = SimpleNamespace(arrivals=self.arrivals)
@@ -138,6 +141,44 @@ def test_a_fault_waits_for_a_program_that_commits_every_30_s(bench_of):
     bench.at(60, lambda: setattr(bench.tap, "held_count", 1))
     bench.faults.do_hold_commits()
     assert (bench.now_s, bench.faults.proofs.take_problems()) == (60, [])
+
+
+@pytest.mark.parametrize("interval_s", [1, 5, 15, 30, 55])
+@pytest.mark.parametrize("is_blocked", [False, True])
+def test_a_crash_follows_the_next_periodic_commit(bench_of, interval_s, is_blocked):
+    bench = bench_of(**PIPE)
+    bench.traffic.groups = {"billing"}
+    times_s = bench.traffic.commit_times_s
+    times_s += [-2 * interval_s, -interval_s, 0]
+    for at_s in () if is_blocked else range(interval_s, 200, interval_s):
+        bench.at(at_s, lambda: times_s.append(bench.now_s))
+    bench.faults._await_periodic_commit(1)
+    assert interval_s <= bench.now_s <= interval_s + 2
+    assert (times_s[-1] > 1) != is_blocked
+
+
+def test_dead_letters_are_not_lost(bench_of, monkeypatch):
+    bench = bench_of(**PIPE)
+    bench.traffic.refusal_times_s = [5]
+    bench.traffic.written_topics = {"invoices": 0, "changelog": 0, "failed": 6}
+    letters = [SimpleNamespace(key=b"0", value=None), SimpleNamespace(key=None, value=b'{"id":1}')]
+    admin = SimpleNamespace(consume={"failed": letters}.__getitem__)
+    monkeypatch.setattr(arrivals_module, "connect", lambda *_: admin)
+    for number in range(30):
+        bench.feed(number, written_s=number >= 20, arrives_s=1 if number > 2 else math.inf)
+    verdict = bench.trial.conclude()
+    assert [each.id for each in verdict.examples] == ["2"]
+    assert "2 records into failed" in verdict.notes[0]
+
+
+@pytest.mark.parametrize("in_order", [False, True])
+def test_the_order_of_a_query_counts_only_on_request(bench_of, in_order):
+    bench = bench_of(input="orders", arrived=("query",), in_order=in_order)
+    for number in range(30):
+        bench.feed(number, written_s=number >= 20, arrives_s=1 if number else 2)
+    verdict = bench.trial.conclude()
+    assert bool(verdict.counts["reordered"]) == in_order
+    assert any("the order" in each for each in verdict.not_tested) != in_order
 
 
 def test_no_second_instance_starts_beside_a_program_that_cannot_hand_over(bench_of):

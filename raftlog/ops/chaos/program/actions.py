@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import pairwise
+from statistics import median
 from typing import Final
 
 from raftlog.base.system.processes import CAN_PAUSE, has_been_paused, set_group_paused
@@ -24,6 +26,7 @@ SPREAD_S: Final = 0.5  # The cluster knows of a new config, or of a closed conne
 AWAKE_S: Final = 2.0  # The time in which a frozen instance finishes what it was doing.
 POLL_S: Final = 0.1
 FIRST_COMMIT_S: Final = 35.0  # Kafka Streams commits every 30 s by default.
+HELD_RECORDS_S: Final = 1.0  # A commit this long after a fault of writes passes some of them.
 REQUEST_TIMEOUT_S: Final = 60.0  # A program that works in batches may be silent for this long.
 
 
@@ -55,6 +58,7 @@ class ProgramFaults:
         self._paused: list[Instance] = []
         self._is_refusing = False
         self._has_awaited_commit = False
+        self._write_fault_s: float | None = None  # When its writes last began to fail.
 
     def coordinator(self, role: str) -> int:
         """Return the node that coordinates the program's group, or its transactions."""
@@ -88,6 +92,7 @@ class ProgramFaults:
         self._require(bool(self._traffic.acks), "writes to no topic")
         self._record(REQUESTS_LANE, "held", "held back the program's writes")
         self._hold(Held.WRITES, otherwise="the program has sent no write to hold back")
+        self._write_fault_s = self._timeline.now_s()
 
     def do_hold_commits(self) -> None:
         """Let no commit of the program reach a broker, until `repair_program` or `kill_program`.
@@ -143,10 +148,17 @@ class ProgramFaults:
             lambda: len(self._traffic.refusal_times_s) > count,
             otherwise=f"{topic} has refused no write",
         )
+        self._write_fault_s = self._timeline.now_s()
 
     def do_kill_program(self, at_commit: bool = False) -> None:
-        """Kill the program with SIGKILL, and start it again. Its held requests are lost."""
+        """Kill the program with SIGKILL, and start it again. Its held requests are lost. After
+        `hold_writes` or `refuse_writes`, it first gets the time for its next periodic commit.
+        """
         self._require_process()
+        if self._write_fault_s is not None:
+            self._await_periodic_commit(self._write_fault_s + HELD_RECORDS_S)
+            self._write_fault_s = None
+            self._require_process()
         if at_commit:
             self._require_commits()
             self._hold(Held.ANSWERS_TO_COMMITS, otherwise="the program has stored no commit")
@@ -167,6 +179,21 @@ class ProgramFaults:
         self._trial.may_end = True  # It may give up while it waits for what the dead one has left.
         self._trial.restart()
         self._timeline.finish(lane=PROGRAM_LANE)
+
+    def _await_periodic_commit(self, since_s: float) -> None:
+        """A commit that is ahead of its writes loses records only if it precedes the crash."""
+        times_s = self._traffic.commit_times_s
+        if not self._traffic.groups or (self._has_awaited_commit and not times_s):
+            return
+        gaps_s = [later - earlier for earlier, later in pairwise(times_s) if later < since_s]
+        interval_s = min(median(gaps_s) + SPREAD_S, REQUEST_TIMEOUT_S) if gaps_s else FIRST_COMMIT_S
+        left_s = since_s + interval_s - self._timeline.now_s()
+        self._trial.wait(lambda: bool(times_s) and times_s[-1] > since_s, left_s)
+        self._has_awaited_commit = True
+        if not times_s:
+            self._trial.not_tested.append(
+                "a commit that is ahead of its writes, because the program has committed no offset"
+            )
 
     def do_pause_program(self) -> None:
         """Freeze the program with SIGSTOP until `repair_program`, and end its group session. It may

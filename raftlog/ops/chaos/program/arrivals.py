@@ -7,7 +7,7 @@ import re
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence, Set
 from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -15,7 +15,10 @@ from typing import IO, Any, Final
 
 from raftlog.base.system.processes import end_group, start_child
 from raftlog.base.text import exact_json
+from raftlog.clients.admin.connected import connect
 from raftlog.clients.children.processes import wait_for_end
+from raftlog.clients.connection.brokers import Brokers
+from raftlog.clients.records.admin import RecordAdmin
 from raftlog.clients.records.text.field_paths import MISSING, field_of
 
 from ..librdkafka_clients import quiet_settings
@@ -76,6 +79,15 @@ def id_in(key: bytes | None, value: bytes | None, *, field: str | None) -> str |
         return None if key is None else key.decode(errors="replace").strip('"')
     found = field_of(_parsed(value), field)
     return None if found in (MISSING, None) else exact_json.text_of(exact_json.whole(found))
+
+
+def ids_in_topic(brokers: Brokers, topic: str, ids: Set[str]) -> set[str]:
+    """Return the ids that are a key or a word of a value in a topic. Raises ClientError."""
+    found: set[str] = set()
+    for record in connect(RecordAdmin, brokers).consume(topic):
+        words = {*re.findall(r"[\w-]+", (record.value or b"").decode(errors="replace"))}
+        found.update(ids & words.union([id_in(record.key, None, field=None) or ""]))
+    return found
 
 
 def fields_with(ids: Collection[str], value: bytes | None) -> Iterator[str]:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.base.text import exact_json
-from raftlog.clients.connection.errors import InvalidArgument
+from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.record_file import RecordFile, reading
 
 from ..librdkafka_clients import quiet_settings
@@ -55,7 +55,14 @@ class Examples:
 
 def _values_in(path: Path) -> list[bytes]:
     with reading(RecordFile(path), note=lambda _: None) as (records, _):
-        values = list(islice(filter(None, (each.value for each in records)), EXAMPLES_MAX))
+        try:
+            values = list(islice(filter(None, (each.value for each in records)), EXAMPLES_MAX))
+        except ClientError as error:
+            problem = str(error).partition("; ")[0]  # Its advice names options of `produce`.
+            raise InvalidArgument(
+                f"{path}: {problem}; save the examples in UTF-8, as JSON lines or as CSV whose "
+                "rows all have the columns of its heading"
+            ) from None
     if not values:
         raise InvalidArgument(f"{path} has no examples; give one value in each line, or a CSV file")
     return values

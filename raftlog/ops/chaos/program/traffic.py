@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
@@ -120,6 +121,11 @@ class Traffic:
     def first_commit_after(self, partition: int, offset: int) -> Commit | None:
         """Return the commit with which the program has passed a record of its input."""
         return next((each for each in self.commits[partition] if each.offset > offset), None)
+
+    def topics_since_refusal(self) -> list[str]:
+        """Return the topics that the program has only begun to write after a write was refused."""
+        since_s = min(self.refusal_times_s, default=math.inf)
+        return [name for name, at_s in self.written_topics.items() if at_s > since_s]
 
     def settings(self) -> str:
         """Describe how the program writes and reads."""

@@ -23,11 +23,12 @@ from raftlog.clients.connection.errors import ClientError
 
 from ..roles import PARTITIONS
 from ..timeline import PROGRAM_LANE, Fault, Timeline
-from .arrivals import OutputTopic, PrintedIds, Query, fields_with
+from .arrivals import OutputTopic, PrintedIds, Query, fields_with, ids_in_topic
 from .feed import Examples, Feed, first_number_after
 from .instances import Instance, Instances, with_last_lines
 from .ledger import (
     LOST,
+    REORDERED,
     Arrival,
     Expected,
     Finding,
@@ -446,15 +447,20 @@ class Trial:
         elif self._missing(checked):
             self._sleep(CALM_S_MIN)  # It may have written them while it stopped.
         arrivals = list(self._results.arrivals)
-        if program.arrived and program.in_order:
-            self.note("the order is that in which the command of --arrived prints the ids")
 
         due = self._due_among(checked, arrivals)
         if len(due) < len(checked):
             unread = counted(len(checked) - len(due), "record")
             self.not_tested.append(f"{unread} that the program has not reached")
         find = self._findings_of_producer if program.is_producer else findings_in
-        findings = find(due, arrivals)
+        findings = self._without_dead_letters(find(due, arrivals))
+        if program.arrived and program.in_order:
+            self.note("the order is that in which the command of --arrived prints the ids")
+        elif program.arrived:  # A query may sort its rows in any way.
+            findings = [each for each in findings if each.kind != REORDERED]
+            self.not_tested.append(
+                "the order; give --in-order if --arrived prints the ids in the order of arrival"
+            )
         timeline = self._timeline
         times_s = [each.at_s for each in arrivals if each.at_s is not None]
         started = self.instances.started
@@ -475,6 +481,20 @@ class Trial:
             not_tested=tuple(dict.fromkeys(self.not_tested)),
             last_lines=tuple(started[-1].last_lines()) if started else (),
         )
+
+    def _without_dead_letters(self, findings: list[Finding]) -> list[Finding]:
+        """A record is not lost if the program has put it elsewhere after the output refused it."""
+        for topic in self._traffic.topics_since_refusal():
+            lost = {each.record.id for each in findings if each.kind == LOST}
+            if kept := lost and ids_in_topic(self._brokers, topic, lost):
+                self.note(
+                    f"after a refused write, the program has put {counted(len(kept), 'record')} "
+                    f"into {topic}, such as the id {min(kept)}; these do not count as lost"
+                )
+                findings = [
+                    each for each in findings if each.kind != LOST or each.record.id not in kept
+                ]
+        return findings
 
     def _checked_records(self, count: int) -> list[Expected]:
         """Return each checked record among the first `count`, as often as it should arrive."""

@@ -149,9 +149,8 @@ def _explain_loss(
     if fault is None:
         return evidence, None
     if any(min(unheeded_s) <= at_s <= max(unheeded_s) for at_s in traffic.refusal_times_s):
-        since_s = traffic.refusal_times_s[0]
-        if others := [name for name, at_s in traffic.written_topics.items() if at_s > since_s]:
-            written = f"the program began to write to {others[0]}, which the run does not read"
+        if others := traffic.topics_since_refusal():
+            written = f"the program began to write to {others[0]}, which lacks this id"
             return f"the broker refused a write, {written}, and then {evidence}", None
         cause = "the program continues after a write has failed; check each delivery"
         return f"the broker refused a write, and then {evidence}", cause

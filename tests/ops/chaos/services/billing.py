@@ -43,6 +43,27 @@ def at_least_once():
             consumer.commit(asynchronous=False)
 
 
+def with_rare_commits():
+    producer = Producer(SERVERS | {"enable.idempotence": True})
+    for orders in batches():
+        send(producer, orders)
+        producer.poll(0)
+
+
+def with_dead_letters():
+    def set_aside(error, record):
+        if error:
+            producer.produce("failed", record.value(), on_delivery=check)
+
+    producer = Producer(SERVERS | {"enable.idempotence": True})
+    for orders in batches():
+        for order in orders:
+            producer.produce("invoices", order.value(), order.key(), on_delivery=set_aside)
+        while producer.flush():
+            pass
+        consumer.commit(asynchronous=False)
+
+
 def in_transactions():
     producer = Producer(SERVERS | {"transactional.id": "billing"})
     producer.init_transactions()
@@ -86,9 +107,17 @@ def only_produce():
 if VARIANT.startswith("producer"):
     only_produce()
 settings = {"group.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+if VARIANT == "commits-rarely":
+    settings |= {"enable.auto.commit": True, "auto.commit.interval.ms": 20_000}
+if VARIANT == "new-protocol":
+    settings["group.protocol"] = "consumer"
 consumer = Consumer(SERVERS | settings)
 if VARIANT.startswith("database"):
     into_database()
+elif VARIANT == "commits-rarely":
+    with_rare_commits()
+elif VARIANT == "dead-letters":
+    with_dead_letters()
 elif VARIANT == "transactions":
     in_transactions()
 else:
