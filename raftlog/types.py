@@ -4,7 +4,7 @@ Programs import them from here, because the modules that define them are interna
 """
 
 from raftlog.base.ids import TopicName, TopicPartition
-from raftlog.base.protocol.history import ClusterEvent
+from raftlog.base.protocol.history import ChangedValue, ClusterEvent
 from raftlog.clients.admin.acls import Acl
 from raftlog.clients.admin.arguments import ConfigValue, Duration, Names, OnError, Partitions
 from raftlog.clients.admin.by_partition import ByPartition
@@ -68,6 +68,7 @@ __all__ = [
     "BrokerScrub",
     "ByPartition",
     "Cause",
+    "ChangedValue",
     "ClusterDescription",
     "ClusterEvent",
     "Config",

@@ -54,10 +54,41 @@ new_seed() {  # prints a random TEST_SEED
   echo $((RANDOM * 32768 + RANDOM + 2))
 }
 
-show_progress() {  # shows the last line of its input, if standard error is a terminal
-  local line
-  while IFS= read -r line; do if [[ -t 2 ]]; then printf '\r\033[K  %s' "${line:0:76}" >&2; fi; done
+PROGRESS_PAUSE_S=10
+
+# Show the last line of the input on a terminal. Without one, as in a log file, print the latest
+# line every PROGRESS_PAUSE_S seconds, also while no new line comes.
+show_progress() {
+  local line part= latest=starting started=$SECONDS shown=$SECONDS
+  while true; do
+    if IFS= read -r -t "$PROGRESS_PAUSE_S" line; then
+      latest=$part$line
+      part=
+    elif (($? > 128)); then  # The time is over. `line` has what has come of the next line.
+      part+=$line
+    else
+      break
+    fi
+    if [[ -t 2 ]]; then
+      printf '\r\033[K  %s' "${latest:0:76}" >&2
+    elif ((SECONDS - shown >= PROGRESS_PAUSE_S)); then
+      shown=$SECONDS
+      echo "  $((SECONDS - started)) s: ${latest:0:76}" >&2
+    fi
+  done
   if [[ -t 2 ]]; then printf '\r\033[K' >&2; fi
+}
+
+# say_python DIRECTORY: say once which Python an environment has. It need not be the default one.
+say_python() {
+  local version reason=
+  if [[ "${has_said_python:-}" ]]; then return 0; fi
+  has_said_python=yes
+  version=$("$1/bin/python" --version)
+  if [[ "$version." == "Python $(cat .python-version 2>/dev/null || true)."* ]]; then
+    reason=", the version that .python-version names"
+  fi
+  echo "$1 uses $version$reason" >&2
 }
 
 install_editable() {  # install_editable PYTHON REQUIREMENT
@@ -89,6 +120,7 @@ prepare_environment() {
       # Ctrl-C ends this script here, without a traceback.
       output=$("$python" -m venv "$directory" 2>&1) || { echo "$output" >&2; return 1; }
     fi
+    say_python "$directory"
     echo "installing raftlog and its packages for $* into $directory; this takes a minute" >&2
     # Tests run the source, and scripts/up compiles by itself, also after a change of the source.
     COMPILED_RAFTLOG=no install_editable "$directory/bin/python" ".[$(IFS=,; echo "$*")]" || return

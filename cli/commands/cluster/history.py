@@ -65,10 +65,11 @@ def history(
         bool, typer.Option("--all", help="Print a line for each partition, also if many change.")
     ] = False,
 ) -> None:
-    """Show who led when, and why that changed: controllers, nodes, leaders and ISRs.
+    """Show who changed what, and who led when: topics, configs, rights, nodes and leaders.
 
-    Each line has the local time, the offset in the metadata log, and a sentence. Only raftlog's
-    clusters have a history. You see the topics, and the cluster, that you may describe.
+    Each line has the local time, the offset in the metadata log, and a sentence. A change that a
+    client has asked for also has its user, address and client id. Only raftlog's clusters have a
+    history. You see the topics, and the cluster, that you may describe.
     """
     from raftlog.clients.admin.history import MAY_BE_INCOMPLETE, new_events, selection_of
     from raftlog.clients.admin.queries.history import HistoryReader

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from operator import itemgetter
 from typing import Annotated, Any
 
 import typer
@@ -37,7 +38,8 @@ def log_dirs(
     ] = None,
     topics: PartitionsOption = None,
     replicas: Annotated[
-        bool, typer.Option("--replicas", "-r", help="Show each replica, with its size and lag.")
+        bool,
+        typer.Option("--replicas", "-r", help="Show each replica with its lag, the largest first."),
     ] = False,
 ) -> int:
     """Show the log directories of brokers: size, free space, and when the last scrub ended."""
@@ -63,6 +65,7 @@ def log_dirs(
             for row in rows
             for item in row["replicas"]
         ]
+        shown.sort(key=itemgetter("size_bytes"), reverse=True)
         print_rows(columns, [item | {"size": size_text(item["size_bytes"])} for item in shown])
     else:
         print_rows(

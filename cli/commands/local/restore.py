@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -134,7 +134,7 @@ def restore(
         typer.Option(
             "--deleted",
             metavar="TOPIC",
-            help="Also restore this deleted topic, by name or id. Can be repeated.",
+            help="Also restore this deleted topic, by name or id, and report on it. Can be repeated.",
         ),
     ] = None,
     lists: Annotated[
@@ -355,8 +355,11 @@ def time_text(time_ms: int | None) -> str | None:
 
 def show_findings(result: Restore) -> None:
     """Print a table for each kind of finding, and then a summary."""
-    show_tables(result)
-    show_summary(result)
+    shown = replace(result, findings=result.of_deleted or result.findings)
+    show_tables(shown)
+    show_summary(shown)
+    if others := result.findings.counts["topics"] - shown.findings.counts["topics"]:
+        print_text(f"note: the restore also has {counted(others, 'other topic')}; --json lists all")
 
 
 def show_tables(result: Restore) -> None:

@@ -46,6 +46,10 @@ def init(
         str | None,
         typer.Option("--cluster-id", help="The cluster id of the other nodes. Default: a new id."),
     ] = None,
+    is_first: Annotated[
+        bool,
+        typer.Option("--first", help="Begin a new cluster with the id of --cluster-id."),
+    ] = False,
     listener: Annotated[
         str | None,
         typer.Option(
@@ -100,7 +104,8 @@ def init(
 
     A node that is one of the voters is both controller and broker. Other nodes are only brokers.
     With --secure, the first node creates the folder `security`. Copy it to the directory of each
-    other node before you prepare that node.
+    other node before you prepare that node. To choose the id yourself, give --cluster-id to all
+    nodes, and --first to the first one.
 
     With --brokers, the machine has further brokers beside this node: those of node 2 have the ids
     2001, 2002 and so on, and the next ports. `raftlog start -c DIR` runs them all.
@@ -119,6 +124,7 @@ def init(
         node_id=node_id,
         voters=voters,
         cluster_id=cluster_id,
+        is_first=is_first,
         listener=listener,
         controller=controller,
         secure=secure,

@@ -44,6 +44,9 @@ class Kind:
     USERS: Final = "users"
     ACLS: Final = "acls"
     QUOTAS: Final = "quotas"
+    TOKENS: Final = "tokens"
+    CLIENT_METRICS: Final = "client-metrics"
+    REQUEST: Final = "request"
 
 
 class Why:
@@ -67,6 +70,19 @@ class Why:
 
 
 @dataclass(frozen=True, slots=True)
+class ChangedValue:
+    """One config, ACL, quota, password, token or feature level that has changed.
+
+    `before` is None if it is new, and `after` is None if it was removed. A secret is `[hidden]`.
+    The value of an ACL is `allow` or `deny`.
+    """
+
+    name: str
+    before: str | None
+    after: str | None
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterEvent:
     """One change that the metadata log has committed.
 
@@ -75,7 +91,10 @@ class ClusterEvent:
 
     An event about a partition has its whole state afterwards: `leader`, `leader_epoch`, `isr` and
     `replicas`. `cause` is None unless the log shows one, and `node` is then the node that it is
-    about. `names` has the configs, features or users that have changed, without their values.
+    about. `names` has the configs, features or users that have changed, and `changes` their values.
+
+    If a client has asked for the change, `user`, `address` and `client_id` name that client, and
+    `request` its API, such as `DeleteTopics`. The client chooses its id freely.
 
     The `cause` of a fault is its kind, `names` has the id of its log directory, and `flush_ms` is
     how long a slow disk needed for a flush. `reason` says in words why a broker was fenced.
@@ -100,6 +119,11 @@ class ClusterEvent:
     names: tuple[str, ...] = ()
     flush_ms: int | None = None
     reason: str | None = None
+    changes: tuple[ChangedValue, ...] = ()
+    user: str | None = None
+    address: str | None = None
+    client_id: str | None = None
+    request: str | None = None
 
 
 @fields_only

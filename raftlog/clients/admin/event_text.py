@@ -9,6 +9,13 @@ from typing import Final, NamedTuple
 
 from raftlog.base.grouping import grouped
 from raftlog.base.protocol.history import ClusterEvent, Kind, Why
+from raftlog.base.protocol.history_text import (
+    changes_text,
+    escaped,
+    listed,
+    owner_text,
+    requester_text,
+)
 from raftlog.base.text.display import counted
 
 from .faults import NodeFault, label_of
@@ -32,6 +39,7 @@ _SENTENCES: Final = {
     Kind.USERS: "the credentials of {names} have changed",
     Kind.ACLS: "the ACLs have changed",
     Kind.QUOTAS: "the quotas have changed",
+    Kind.TOKENS: "the delegation tokens have changed",
 }
 _CAUSES: Final = {
     Why.FENCED: "node {} is fenced",
@@ -97,11 +105,19 @@ def sentence_of(event: ClusterEvent) -> str:
             return "the history begins with the cluster's first entry"
         return "the history begins here: a snapshot has replaced the older entries"
     if event.kind == Kind.CONFIGS:
-        return f"{_owner(event)}: {_some(event.names)} changed"
+        return f"{owner_text(event)}: {changes_text(event) or f'{_some(event.names)} changed'}"
+    if event.kind == Kind.CLIENT_METRICS:
+        return f"client metrics {_some(event.names)}: {changes_text(event)}"
+    if event.kind == Kind.REQUEST:
+        return escaped(event.reason or f"a request {event.request} has changed the metadata")
+    if event.changes and event.kind != Kind.FEATURES:
+        return changes_text(event)
+    if event.changes and event.request is not None:
+        return f"feature levels: {changes_text(event)}"
     if event.kind == Kind.FENCED and event.cause == Why.SHUTDOWN:
         return f"node {event.node} shuts down, and is fenced"
     if event.kind == Kind.FENCED and event.reason:
-        return f"node {event.node} is fenced: {_in_one_line(event.reason)}"
+        return f"node {event.node} is fenced: {escaped(event.reason)}"
     if event.kind in (Kind.FAULT, Kind.FAULT_ENDED):
         return _fault_change(event)
     sentence = _SENTENCES.get(event.kind, "an event that this release does not know: {kind}")
@@ -162,15 +178,24 @@ def _similar(run: Sequence[ClusterEvent]) -> Iterator[list[ClusterEvent]]:
 
 def _shape(event: ClusterEvent) -> tuple[object, ...]:
     if event.kind == Kind.ISR:
-        return event.kind, _isr_change(event), _cause(event)
-    return event.kind, _cause(event), event.names
+        return event.kind, _isr_change(event), _cause(event), _by(event)
+    return event.kind, _cause(event), event.names, event.changes, _by(event)
 
 
 def _lines(similar: Sequence[ClusterEvent]) -> list[Line]:
     if len(similar) <= NAMED_MAX:
-        return [Line(event.offset, event.time_ms, sentence_of(event)) for event in similar]
+        return [
+            Line(event.offset, event.time_ms, sentence_of(event) + _by(event)) for event in similar
+        ]
     first = similar[0]
-    return [Line(first.offset, first.time_ms, _summary(similar))]
+    return [Line(first.offset, first.time_ms, _summary(similar) + _by(first))]
+
+
+def _by(event: ClusterEvent) -> str:
+    if event.user is None:
+        return ""
+    who = requester_text(user=event.user, address=event.address, client_id=event.client_id)
+    return f", by {who}"
 
 
 def _summary(similar: Sequence[ClusterEvent]) -> str:
@@ -178,7 +203,8 @@ def _summary(similar: Sequence[ClusterEvent]) -> str:
     topics = list(dict.fromkeys(event.topic or "" for event in similar))
     if first.kind not in _OF_PARTITIONS:
         verb = _VERBS.get(first.kind, "have changed")
-        return f"{counted(len(topics), 'topic')} {verb}: {_some(topics)}"
+        changes = f" ({changes_text(first)})" if first.changes else ""
+        return f"{counted(len(topics), 'topic')} {verb}: {_some(topics)}{changes}"
 
     if first.kind == Kind.LEADER:
         change = f"leader {_tally(map(_leader_change, similar))}"
@@ -227,14 +253,6 @@ def _cause(event: ClusterEvent) -> str:
     return f" ({cause.format(event.node)})"
 
 
-def _owner(event: ClusterEvent) -> str:
-    if event.topic is not None:
-        return f"topic {event.topic}"
-    if event.group is not None:
-        return f"group {_in_one_line(event.group)}"
-    return "all nodes" if event.node is None else f"node {event.node}"
-
-
 def _tally(changes: Iterable[str]) -> str:
     """Return each change with its count, such as `3 -> 1 (167), 3 -> 2 (166)`."""
     counts = Counter(changes)
@@ -244,13 +262,7 @@ def _tally(changes: Iterable[str]) -> str:
 
 
 def _some(names: Sequence[str]) -> str:
-    rest = f" and {len(names) - NAMED_MAX:,} more" if len(names) > NAMED_MAX else ""
-    return _in_one_line(", ".join(names[:NAMED_MAX])) + rest
-
-
-def _in_one_line(name: str) -> str:
-    """The name of a group or a user could otherwise imitate another event."""
-    return name.replace("\n", "\\n")
+    return escaped(listed(names[:NAMED_MAX], count=len(names)))
 
 
 def _id(node_id: int | None) -> str:

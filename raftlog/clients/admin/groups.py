@@ -10,6 +10,7 @@ from typing import Any, Final, Literal
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import WORKER_MARK, TopicPartition
+from raftlog.base.system.shells import SHELL
 from raftlog.base.text.display import counted
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import (
@@ -473,7 +474,9 @@ def _has_members(group: GroupDescription | None) -> Refused | None:
         Code.NON_EMPTY_GROUP,
         (
             f"group {group.name} is {group.state} and has "
-            f"{counted(len(group.members), 'member')}: stop its members first"
+            f"{counted(len(group.members), 'member')}: stop its members first. A member that has "
+            "crashed stays until its session times out, by default after 45 s. To remove it now, "
+            f"run `raftlog groups remove-members {SHELL.quote(group.name)} --all`"
         ),
     )
 

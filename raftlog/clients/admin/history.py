@@ -93,7 +93,7 @@ class HistoryAdmin(Connected):
         until: datetime | timedelta | str | int | None = None,
         follow: bool = False,
     ) -> Iterator[ClusterEvent]:
-        """Iterate over what the metadata log has committed: controllers, nodes, leaders and ISRs.
+        """Iterate over what the metadata log has committed: who changed what, and who led when.
 
         The oldest event comes first. An event of the kind `begin` says where the history begins,
         unless `since` is later. Events that the user may not describe are left out.

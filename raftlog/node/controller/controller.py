@@ -37,6 +37,7 @@ from raftlog.node.core.metadata.features import bootstrap_records
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage, difference
 from raftlog.node.core.metadata.operator_log import log_lines
 from raftlog.node.core.metadata.replay import apply_in_slices
+from raftlog.node.core.metadata.requesters import Requester
 from raftlog.node.quorum.states import CommittedBatch, Leadership
 from raftlog.node.storage.disk.free_space import has_room_for_new_metadata
 
@@ -122,9 +123,15 @@ class Controller:
     def is_active(self) -> bool:
         return self._decisions.image is not None
 
-    def submit(self, decide: Decide, *, at_once: bool = False) -> asyncio.Future[Any]:
+    def submit(
+        self, decide: Decide, *, at_once: bool = False, by: Requester | None = None
+    ) -> asyncio.Future[Any]:
         """Decide now, and answer once the decision is committed: see `Decisions.submit`."""
-        return self._decisions.submit(decide, at_once=at_once)
+        return self._decisions.submit(decide, at_once=at_once, by=by)
+
+    def note_request(self, by: Requester) -> None:
+        """Store and log a request whose change is no decision. Raises as `Decisions.submit`."""
+        self._decisions.submit_own(lambda image: Decision([r.NoOpRecord()], None), by=by)
 
     def register(self, request: Any) -> asyncio.Future[Reply]:
         """Register a broker. Raises as `Decisions.submit`."""
@@ -176,14 +183,15 @@ class Controller:
         """Accept a broker's report about its progress. Raises NotController, StaleBrokerEpoch."""
         return self._faults.report(request, committed=self.image)
 
-    async def elect_leaders(self, request: Any) -> Reply:
+    async def elect_leaders(self, request: Any, *, by: Requester | None = None) -> Reply:
         """Answer ElectLeaders. Raises as `Decisions.submit`."""
         if request.election_type == UNCLEAN:
             await self._recovery.wait_for_reports(request)
         reply: Reply = await self.submit(
             lambda image: decide_elect_leaders(
                 image, request, settings=self._settings, reports=self._recovery.reports
-            )
+            ),
+            by=by,
         )
         return reply
 

@@ -41,8 +41,11 @@ from raftlog.base.slices import SliceScheduler
 from raftlog.node.core.controller.restarts import Restarts
 from raftlog.node.core.decision import Deciding, Decision
 from raftlog.node.core.metadata import records as r
+from raftlog.node.core.metadata.events import Change, Reasons
 from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.operator_log import summary_of
 from raftlog.node.core.metadata.replay import apply_in_slices
+from raftlog.node.core.metadata.requesters import Requester, is_worth_naming, with_requester
 
 # The limits of one log entry. This many records take 5 ms. A larger decision becomes a metadata
 # transaction over several entries.
@@ -63,6 +66,7 @@ _ADDING: Final = frozenset({r.PartitionRecord, r.AccessControlEntryRecord, r.Del
 _FINISHED: Final = object()
 
 logger = logging.getLogger(__name__)
+audit_log = logging.getLogger("raftlog.audit")  # One line for each change that a client has made.
 
 
 class Proposals(Protocol):
@@ -91,6 +95,7 @@ class _Waiting(Struct):
     records: Sequence[bytes]
     reply: Any
     future: asyncio.Future[Any]
+    audit_line: str = ""
 
 
 class _Entry(Struct, eq=False):
@@ -166,7 +171,12 @@ class Decisions:
                 future.set_exception(NotController(reason))
 
     def submit(
-        self, decide: Decide, *, at_once: bool = False, is_settled: bool = False
+        self,
+        decide: Decide,
+        *,
+        at_once: bool = False,
+        is_settled: bool = False,
+        by: Requester | None = None,
     ) -> asyncio.Future[Any]:
         """Decide now, or after the decisions that are being made.
 
@@ -178,6 +188,7 @@ class Decisions:
             at_once: Propose the records without lingering for more decisions.
             is_settled: No open decision affects this one. If it changes nothing, its reply does not
                 wait for them.
+            by: The client that asks. It is stored with the records, and logged after the commit.
 
         Raises:
             NotController: This controller is not active. The decision may still take effect.
@@ -195,7 +206,7 @@ class Decisions:
         if is_settled and self._answer_early(decide, self.image, future):
             return future
 
-        steps = self._decide(decide, future, at_once=at_once)
+        steps = self._decide(decide, future, at_once=at_once, by=by)
         # Start only if the queue is empty: each decision must see the result of the one before.
         if not self._queue:
             for _ in range(STEPS_AT_ONCE_MAX):
@@ -240,7 +251,7 @@ class Decisions:
         self._deciding = None
 
     def _decide(
-        self, decide: Decide, future: asyncio.Future[Any], *, at_once: bool
+        self, decide: Decide, future: asyncio.Future[Any], *, at_once: bool, by: Requester | None
     ) -> Generator[None]:
         """Make a decision in small steps. The working image changes only once it is complete."""
         image = self.image
@@ -258,14 +269,23 @@ class Decisions:
                 "can be added until there is room; run `raftlog doctor`"
             )
 
+        records = decision.records
+        requester = by if by is not None and is_worth_naming(by, records) else None
+        if requester is not None:
+            records = with_requester(requester, records)
+
         # Encode first: if a record is too large, the working image must stay unchanged.
-        encoded = yield from _encode(decision.records, metadata_version=image.metadata_version)
+        encoded = yield from _encode(records, metadata_version=image.metadata_version)
         changed, delta = yield from apply_in_slices(
-            image, decision.records, offset=image.offset + len(encoded), epoch=self._epoch
+            image, records, offset=image.offset + len(encoded), epoch=self._epoch
         )
+        audit_line = ""
+        if requester is not None:
+            change = Change(image, changed, Reasons(), offset=0, time_ms=0, requester=requester)
+            audit_line = requester.line((yield from summary_of(change.events(delta))))
         yield from self.restarts.follow(image, changed, delta)
         self.image = changed
-        self._pending.append(_Waiting(encoded, decision.reply, future))
+        self._pending.append(_Waiting(encoded, decision.reply, future, audit_line))
         self._pending_records += len(encoded)
 
         if at_once or self._pending_records >= ENTRY_RECORDS_MAX:
@@ -277,13 +297,15 @@ class Decisions:
                 delay_s, lambda: deque(self._propose_pending(), maxlen=0)
             )
 
-    def submit_own(self, decide: Decide, *, at_once: bool = True) -> asyncio.Future[Any]:
-        """Submit a decision that no client asked for, and ignore errors.
+    def submit_own(
+        self, decide: Decide, *, at_once: bool = True, by: Requester | None = None
+    ) -> asyncio.Future[Any]:
+        """Submit a decision that no client waits for, and ignore errors.
 
         Only timers may use `at_once`. It calls the quorum, which is not allowed from inside one of
         the quorum's callbacks.
         """
-        future = self.submit(decide, at_once=at_once)
+        future = self.submit(decide, at_once=at_once, by=by)
         future.add_done_callback(lambda done: done.cancelled() or done.exception())
         return future
 
@@ -366,6 +388,8 @@ class Decisions:
         After a failure this controller resigns, so that the quorum elects a leader again.
         """
         for waiting in entry.replies:
+            if error is None and waiting.audit_line:
+                audit_log.info("%s", waiting.audit_line)
             if waiting.future.done():
                 continue
             if error is None:

@@ -18,15 +18,17 @@ from raftlog.base.protocol.control_records import ControlType, control_type_of, 
 from raftlog.base.protocol.history import EARLIEST, LATEST, ClusterEvent, Kind
 from raftlog.base.slices import in_slices
 from raftlog.node.controller.controller import Controller
+from raftlog.node.core.decision import gathered
 from raftlog.node.core.metadata import records as r
 from raftlog.node.core.metadata.events import Change, Reasons
 from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.operator_log import EVENTS_PER_STEP
 from raftlog.node.core.metadata.replay import apply_in_slices
+from raftlog.node.core.metadata.requesters import next_part
 from raftlog.node.quorum.quorum import Quorum, SnapshotId
 from raftlog.node.quorum.voter_set import voters_in
 
 PAGE_BYTES: Final = 64 * 1024  # One response covers this much of the log: about 1,500 events.
-EVENTS_PER_STEP: Final = 100
 IMAGES_KEPT_MAX: Final = 16
 IMAGE_KEPT_S: Final = 60.0
 SNAPSHOT_BYTES_MAX: Final = 2**32
@@ -43,20 +45,33 @@ def replay_entry(
     image: MetadataImage, header: BatchHeader, batch: Buffer
 ) -> Generator[None, None, Page]:
     """Apply one entry, in slices. Raises CorruptMessage, MetadataRecordError."""
+    end = {"offset": header.end_offset, "epoch": header.leader_epoch}
     reasons = Reasons()
-    records = () if header.is_control else reasons.noted(_records_in(batch))
-    after, delta = yield from apply_in_slices(
-        image, records, offset=header.end_offset, epoch=header.leader_epoch
-    )
     events = list(_raft_events(header, batch)) if header.is_control else []
-    change = Change(
-        image, after, reasons, offset=header.base_offset, time_ms=header.max_timestamp_ms
-    )
-    for event in change.events(delta):
-        events.append(event)
-        if len(events) % EVENTS_PER_STEP == 0:
-            yield
-    return Page(events, after)
+    records = [] if header.is_control else (yield from gathered(reasons.noted(_records_in(batch))))
+    if not records:
+        image, _ = yield from apply_in_slices(image, (), **end)
+
+    start = 0
+    while start < len(records):
+        stop, requester = next_part(image, records, start)
+        after, delta = yield from apply_in_slices(image, records[start:stop], **end)
+        change = Change(
+            image,
+            after,
+            reasons,
+            offset=header.base_offset,
+            time_ms=header.max_timestamp_ms,
+            requester=requester,
+        )
+        for event in change.events(delta):
+            events.append(event)
+            if len(events) % EVENTS_PER_STEP == 0:
+                yield
+        image = after
+        start = stop
+        yield
+    return Page(events, image)
 
 
 def load_snapshot(content: Buffer, snapshot: SnapshotId) -> Generator[None, None, MetadataImage]:

@@ -10,6 +10,7 @@ first_users.py               the users and ACLs with which a new cluster starts
 own_certificate.py           checks the node's TLS certificates: host names and expiry
 own_name.py                  where to listen if the machine's own name is a loopback address
 answers.py                   the types of request handlers, and generic error responses
+audit.py                     names the client of a request, and logs resets and deletions
 otlp.py                      decodes the metrics that clients push
 log_reports.py               the segments of a replica, and when its records have arrived
 work_reports.py              what a user may see of the progress and exceptions of workers

@@ -116,7 +116,9 @@ class ControllerRole:
             LinkReportHandler(self.controller),
             ElectionHandlers(self.controller),
             FeatureHandlers(settings, controller=self.controller, quorum=self.quorum),
-            VoterHandlers(settings, quorum=self.quorum, cluster_id=cluster_id),
+            VoterHandlers(
+                settings, controller=self.controller, quorum=self.quorum, cluster_id=cluster_id
+            ),
             ConfigHandlers(dynamic, metadata=self.controller),
             envelopes,
             self._log_handlers,

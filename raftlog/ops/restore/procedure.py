@@ -24,6 +24,7 @@ import tempfile
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -84,7 +85,13 @@ from raftlog.ops.restore.metadata import (
     stopping_mirrors,
 )
 from raftlog.ops.restore.plan import Plan, make_plan
-from raftlog.ops.restore.report import Findings, LeftOutRecords, findings_of
+from raftlog.ops.restore.report import (
+    Findings,
+    LeftOutRecords,
+    about_topics,
+    findings_of,
+    harmed_topics,
+)
 from raftlog.ops.restore.restore_points import (
     LATEST,
     At,
@@ -134,6 +141,8 @@ class Restore:
     start_commands: list[str]
     is_secure: bool
     needed_choices: list[str]
+    # With `deleted` and without `topics`, the findings about those deleted topics.
+    of_deleted: Findings | None = None
 
     @property
     def needs_choice(self) -> bool:
@@ -770,7 +779,8 @@ class _Restorer:
             *self._link_notices,
             *self._archive_notices(survey),
         ]
-        findings = findings_of(
+        report = partial(
+            findings_of,
             survey,
             planned.plan,
             survey.state.image,
@@ -779,8 +789,17 @@ class _Restorer:
             takes_over=options.takes_over,
             left_out=saved,
         )
+        findings = report()
+        of_deleted = None
+        if survey.chosen.undeleted and not options.topics:
+            shown = set(survey.chosen.undeleted)
+            if options.takes_over:
+                # The new cluster replaces the old one, so what other topics lose matters, too.
+                shown |= harmed_topics(findings)
+            of_deleted = about_topics(report(only=shown), shown)
         return Restore(
             findings=findings,
+            of_deleted=of_deleted,
             cluster_id=cluster_id,
             start_commands=cluster.start_commands,
             is_secure=cluster.access is not None,

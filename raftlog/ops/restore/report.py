@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from raftlog.base.ids import INTERNAL_TOPICS, Offset, TopicName, format_uuid
@@ -94,13 +94,16 @@ def findings_of(
     *,
     takes_over: bool = True,
     left_out: Sequence[LeftOutRecords] | None = None,
+    only: Container[TopicName] | None = None,
 ) -> Findings:
     """Return the report of a restore.
 
     Users, ACLs and quotas are counted in `image`. Segments are listed as unused only if the new
-    cluster `takes_over` the archive. `left_out` is None if those records were not read.
+    cluster `takes_over` the archive. `left_out` is None if those records were not read. With `only`,
+    the partitions of other topics, and the notices about them, are left out.
     """
-    own = [each for each in survey.all() if each.name.topic not in INTERNAL_TOPICS]
+    reported = [each for each in survey.all() if only is None or each.name.topic in only]
+    own = [each for each in reported if each.name.topic not in INTERNAL_TOPICS]
     head = survey.state.head
     restored_ids = {topic.topic_id for topic in survey.chosen.topics.values()}
     times_ms = {
@@ -111,7 +114,7 @@ def findings_of(
     unused = [key for each in own for key in each.unused_keys] if takes_over else []
 
     notices = [*notices, *survey.notices]
-    notices += (f"{each.name}: {notice}" for each in survey.all() for notice in each.notices)
+    notices += (f"{each.name}: {notice}" for each in reported for notice in each.notices)
     notices += _excluded(own)
     notices += _unknown_completeness(times_ms)
     notices += _unknown_starts(own, survey.chosen.undeleted)
@@ -128,7 +131,9 @@ def findings_of(
     elif left_out is None:
         notices += _left_out(own, takes_over=takes_over)
     else:
-        notices += _overdue([each.partition for each in survey.later], wait_ms_max=wait_ms_max)
+        later = [each.partition for each in survey.later]
+        later = [each for each in later if only is None or each.name.topic in only]
+        notices += _overdue(later, wait_ms_max=wait_ms_max)
     if unused:
         some = f"{counted(len(unused), 'segment')}, such as {unused[0]}"
         notices.append(
@@ -186,6 +191,31 @@ def findings_of(
         losses=survey.losses,
         damaged_moments=survey.damaged_moments,
         notices=list(dict.fromkeys(notices)),
+    )
+
+
+def harmed_topics(findings: Findings) -> set[TopicName]:
+    """Return the topics that lose records, or whose groups or transactions are affected."""
+    topics = {each.topic for each in findings.partitions if each.lost or each.source == "excluded"}
+    topics |= {each.topic for each in findings.left_out}
+    topics |= {each.topic for each in findings.moved_groups}
+    for torn in findings.torn_transactions:
+        topics |= {each.topic for each in (*torn.present, *torn.missing, *torn.unknown)}
+    return topics
+
+
+def about_topics(findings: Findings, topics: Container[TopicName]) -> Findings:
+    """Return the findings without the rows about other topics. Losses of objects all stay."""
+    return replace(
+        findings,
+        left_out=[each for each in findings.left_out if each.topic in topics],
+        deleted_topics=[each for each in findings.deleted_topics if each.topic in topics],
+        moved_groups=[each for each in findings.moved_groups if each.topic in topics],
+        torn_transactions=[
+            torn
+            for torn in findings.torn_transactions
+            if any(each.topic in topics for each in (*torn.present, *torn.missing, *torn.unknown))
+        ],
     )
 
 

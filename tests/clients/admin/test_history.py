@@ -119,7 +119,7 @@ def test_a_user_sees_no_secret_and_only_what_the_rights_allow(admin: Admin) -> N
     admin.set_password("anna", password="swordfish")
     everything = repr(list(admin.cluster_history()))
     assert all(word in everything for word in ("hidden", "gone", "anna", "retention.ms"))
-    assert "123456789" not in everything
+    assert "swordfish" not in everything
 
     admin.create_acls("other", operations="all", topics=["hidden", "gone"])
     admin.create_acls("ANONYMOUS", operations="describe", topics="open")
@@ -142,7 +142,9 @@ def test_the_history_says_where_it_begins_after_a_snapshot(tmp_path: Path) -> No
         admin.add_partitions("old", total=2)
         told = story(admin)
     assert told[0] == "the history begins here: a snapshot has replaced the older entries"
-    assert set(told[1:-1]) == {"topic old: retention.ms changed"}
+    assert {line.partition(" from ")[0] for line in told[1:-1]} == {
+        "topic old: retention.ms changed"
+    }
     assert told[-1] == "old-1: created, leader 1, ISR 1"
 
     (directory,) = tmp_path.glob("**/__cluster_metadata-0")

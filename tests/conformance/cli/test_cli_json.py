@@ -127,7 +127,7 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
         {
             *("offset", "time_ms", "kind", "node", "term", "topic", "partition", "group"),
             *("leader", "leader_epoch", "isr", "replicas", "cause", "names"),
-            *("flush_ms", "reason"),
+            *("flush_ms", "reason", "changes", "user", "address", "client_id", "request"),
             *("former_leader", "former_isr", "former_replicas"),
         },
     ),

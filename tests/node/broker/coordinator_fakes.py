@@ -200,6 +200,9 @@ class Channel:
         self.created: list[Any] = []
         self.refusal = ErrorCode.none
 
+    async def request_as(self, client: Any, api_key: int, fields: Any, **options: int) -> Any:
+        return await self.request(api_key, fields, timeout_ms=options["timeout_ms"])
+
     async def request(self, api_key: int, fields: Any, *, timeout_ms: int) -> Any:
         self.created.append(fields["topics"][0])
         if self.refusal is ErrorCode.none:

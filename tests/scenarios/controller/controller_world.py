@@ -221,7 +221,9 @@ class World:
             return controller.preview_elections(request)
         if api_key == ApiKey.RAFTLOG_REPORT_LOG_ENDS:
             return controller.report_log_ends(request)
-        sender: Any = types.SimpleNamespace(principal=ANONYMOUS)
+        sender: Any = types.SimpleNamespace(
+            principal=ANONYMOUS, client_host="127.0.0.1", client_id="test", api_key=api_key
+        )
         return decide_by(controller, self.settings, self.environment)(DECIDED[api_key])(
             sender, request
         )

@@ -2,6 +2,7 @@
 
 A Metadata request creates a client's topic. An internal topic is created for the first client that
 needs it. The group coordinator asks for the internal topics of Kafka Streams applications.
+As in Kafka, a client's topic is created in the name of that client, which the history shows.
 
 An internal topic gets the replication factor of its setting, but at most one replica for each
 machine, so it also works on a laptop with one node. Brokers that start a little later still get
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from raftlog.base.background import BackgroundTasks
@@ -21,7 +23,7 @@ from raftlog.base.environment import Clock
 from raftlog.base.errors import ApiError, CoordinatorNotAvailable, ErrorCode, RequestTimedOut
 from raftlog.base.ids import NO_NODE, TopicName, TopicPartition
 from raftlog.base.protocol.apis import ApiKey
-from raftlog.node.broker.cluster.controller_channel import ControllerRequests
+from raftlog.node.broker.cluster.controller_channel import ClientRequests
 from raftlog.node.broker.cluster.metadata import MetadataFollower
 from raftlog.node.broker.cluster.own_topics import OWN_TOPICS
 from raftlog.node.core.controller.auto_replication import with_auto_replication
@@ -29,8 +31,10 @@ from raftlog.node.core.controller.topics import default_partition_count
 from raftlog.node.core.coordinators.keys import partition_of
 from raftlog.node.core.metadata.entities import machine_count
 from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.network.connection import RequestContext
 
 CREATE_TIMEOUT_MS: Final = 10_000
+CREATE_VERSION: Final = 7  # Of CreateTopics. Every controller of raftlog and KRaft has it.
 LEADERS_WAIT_MS: Final = 2_000  # Longest wait of FindCoordinator for an internal topic.
 # Longest wait for brokers that have not registered yet, before an internal topic is created.
 BROKERS_WAIT_MS: Final = 5_000
@@ -51,7 +55,7 @@ class AutoTopics:
         settings: Settings,
         *,
         metadata: MetadataFollower,
-        channel: ControllerRequests,
+        channel: ClientRequests,
         clock: Clock,
         before_creating_topics: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
@@ -67,7 +71,7 @@ class AutoTopics:
         self._background = BackgroundTasks()
         self._before_creating_topics = before_creating_topics
 
-    def create(self, names: Iterable[TopicName]) -> None:
+    def create(self, names: Iterable[TopicName], *, client: RequestContext | None = None) -> None:
         """Begin to create topics.
 
         Their names must be legal. New metadata shows the result; a refusal is logged.
@@ -79,16 +83,19 @@ class AutoTopics:
         # An internal topic may wait for more brokers, so each gets a request of its own.
         client_topics = [name for name in wanted if name not in OWN_TOPICS]
         internal_batches = [[name] for name in wanted if name in OWN_TOPICS]
-        for batch in (client_topics, *internal_batches):
-            if batch:
-                self._background.spawn(self._create(batch))
+        if client_topics:
+            self._background.spawn(self._create(client_topics, client))
+        for batch in internal_batches:
+            self._background.spawn(self._create(batch, None))
 
     def is_refused(self, name: TopicName) -> bool:
         """True if the controller has refused to create the topic within the last REFUSED_MS."""
         refused_ms = self._refused_ms.get(name)
         return refused_ms is not None and self._clock.monotonic_ms() < refused_ms + REFUSED_MS
 
-    def create_configured(self, topics: Sequence[Mapping[str, Any]]) -> Mapping[TopicName, str]:
+    def create_configured(
+        self, topics: Sequence[Mapping[str, Any]], *, client: RequestContext | None = None
+    ) -> Mapping[TopicName, str]:
         """Begin to create topics that are given in the format of a CreateTopics request.
 
         Return the reason for each of these topics whose last creation failed.
@@ -102,7 +109,7 @@ class AutoTopics:
         wanted = [topic for topic in topics if topic["name"] not in self._in_flight][:room]
         if wanted:
             self._in_flight.update(topic["name"] for topic in wanted)
-            self._background.spawn(self._request(wanted))
+            self._background.spawn(self._request(wanted, client))
         return refusals
 
     async def ensure(self, name: TopicName) -> None:
@@ -149,7 +156,7 @@ class AutoTopics:
         self._background.cancel()
         await self._background.wait()
 
-    async def _create(self, names: list[TopicName]) -> None:
+    async def _create(self, names: list[TopicName], client: RequestContext | None) -> None:
         try:
             topics = [await self._topic(name) for name in names]
         except ApiError as error:
@@ -158,18 +165,23 @@ class AutoTopics:
             )
             self._in_flight.difference_update(names)
         else:
-            await self._request(topics)
+            await self._request(topics, client)
 
-    async def _request(self, topics: Sequence[Mapping[str, Any]]) -> None:
+    async def _request(
+        self, topics: Sequence[Mapping[str, Any]], client: RequestContext | None
+    ) -> None:
         names = [topic["name"] for topic in topics]
         if len(self._refusals) > TOPICS_IN_FLIGHT_MAX:
             self._refusals.clear()
             self._refused_ms.clear()
         try:
             fields = {"topics": topics, "timeout": CREATE_TIMEOUT_MS, "validate_only": False}
-            answer = await self._channel.request(
-                ApiKey.CREATE_TOPICS, fields, timeout_ms=CREATE_TIMEOUT_MS
+            send = (
+                self._channel.request
+                if client is None
+                else partial(self._channel.request_as, client, version=CREATE_VERSION)
             )
+            answer = await send(ApiKey.CREATE_TOPICS, fields, timeout_ms=CREATE_TIMEOUT_MS)
             for topic in answer.topics:
                 code = ErrorCode(topic.error_code)
                 self._refusals.pop(topic.name, None)

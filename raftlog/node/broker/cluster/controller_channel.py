@@ -17,7 +17,12 @@ from raftlog.base.environment import Buffer, Environment
 from raftlog.base.errors import ErrorCode, NotController, RequestTimedOut, UnsupportedVersion
 from raftlog.base.ids import NO_NODE, NodeId
 from raftlog.base.protocol.apis import ApiKey, api_name
-from raftlog.base.protocol.messages import Fields, encode_request_header
+from raftlog.base.protocol.messages import (
+    Fields,
+    decode_response,
+    encode_request_body,
+    encode_request_header,
+)
 from raftlog.base.protocol.principals import encode_principal
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.network.peer_login import PeerLogin
@@ -40,6 +45,21 @@ class ControllerRequests(Protocol):
 
     async def request(self, api_key: int, fields: Mapping[str, Any], *, timeout_ms: int) -> Any:
         """Return the active controller's response. Raises RequestTimedOut."""
+
+
+class ClientRequests(ControllerRequests, Protocol):
+    """The part of ControllerChannel that also sends requests in the name of a client."""
+
+    async def request_as(
+        self,
+        client: RequestContext,
+        api_key: int,
+        fields: Mapping[str, Any],
+        *,
+        version: int,
+        timeout_ms: int,
+    ) -> Any:
+        """Return the active controller's response. Raises ApiError."""
 
 
 class Forwarded(NamedTuple):
@@ -162,6 +182,30 @@ class ControllerChannel:
                 problem = str(error)
                 self._turn += 1
             await self._pause(min(backoff.next_pause_ms(), max(left_ms, 1)))
+
+    async def request_as(
+        self,
+        client: RequestContext,
+        api_key: int,
+        fields: Mapping[str, Any],
+        *,
+        version: int,
+        timeout_ms: int,
+    ) -> Fields:
+        """Send a request of this broker as if the client had sent it. Raises as `forward`."""
+        context = RequestContext(
+            client.connection,
+            api_key,
+            version,
+            client.correlation_id,
+            client.client_id,
+            client.listener,
+            client.principal,
+        )
+        body = encode_request_body(api_key, version, fields)
+        frame, _ = await self.forward(context, body, timeout_ms=timeout_ms)
+        _, answer = decode_response(api_key, version, frame)
+        return answer
 
     async def forward(self, context: RequestContext, body: Buffer, *, timeout_ms: int) -> Forwarded:
         """Forward a client's request to the active controller, and return the response frame.

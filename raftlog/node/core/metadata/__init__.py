@@ -15,5 +15,7 @@ chosen_settings.py  the settings that brokers report to the controller
 shared_disk.py    when only the leader flushes, because the replicas share a disk
 acls.py           ACL filters, and the matching of hosts
 events.py         the events of one entry, for `raftlog cluster history`
+changed_values.py  the values in those events, without secrets
+requesters.py     stores which client has asked for a decision
 operator_log.py   the log lines that describe a change to the operator
 """

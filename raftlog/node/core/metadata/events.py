@@ -1,20 +1,31 @@
 """Turns one entry of the metadata log into events, by comparing the images before and after it.
 
-An event depends on nothing but the log, so every node makes the same ones. No event has a secret,
-or the value of a config.
+An event depends on nothing but the log, so every node makes the same ones. No event has a secret.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any
+from itertools import groupby
+from operator import itemgetter
 
 from raftlog.base.ids import NO_NODE, NodeId, Offset, TopicName, format_uuid, is_hidden_config
 from raftlog.base.protocol.history import ClusterEvent, Kind, Why
+from raftlog.base.protocol.history_text import bounded, user_of
 from raftlog.node.core.metadata import records as r
+from raftlog.node.core.metadata.changed_values import (
+    acl_changes,
+    changed_keys,
+    changed_value,
+    config_change,
+    password_change,
+    quota_changes,
+    token_change,
+)
 from raftlog.node.core.metadata.entities import Broker, ConfigResource, MetadataDelta, Partition
 from raftlog.node.core.metadata.image import MetadataImage
+from raftlog.node.core.metadata.requesters import Requester
 
 
 class Reasons:
@@ -36,7 +47,7 @@ class Reasons:
 
 
 class Change:
-    """What one entry has changed."""
+    """What one entry has changed, or the part of it that one client has asked for."""
 
     def __init__(
         self,
@@ -46,14 +57,37 @@ class Change:
         *,
         offset: Offset,
         time_ms: int,
+        requester: Requester | None = None,
     ) -> None:
         self._before = before
         self._after = after
         self._reasons = reasons
         self._event = partial(ClusterEvent, offset, time_ms)
+        self._requester = requester
+        if requester is not None:
+            self._event = partial(
+                self._event,
+                user=user_of(requester.principal),
+                address=requester.address,
+                client_id=requester.client_id,
+                request=requester.api,
+            )
 
     def events(self, delta: MetadataDelta) -> Iterator[ClusterEvent]:
         """Yield the events. Those about nodes come first, because they cause the others."""
+        is_told = False
+        for event in self._differences(delta):
+            is_told = True
+            yield event
+        # A client's change that no other kind describes must not be missing.
+        if self._requester is not None and not is_told and self._is_complete():
+            yield self._event(Kind.REQUEST, reason=self._requester.note or None)
+
+    def _is_complete(self) -> bool:
+        """False for a part of a metadata transaction. Its end has other events, or is an abort."""
+        return self._before.transaction is None and self._after.transaction is None
+
+    def _differences(self, delta: MetadataDelta) -> Iterator[ClusterEvent]:
         for node_id in sorted(delta.changed_brokers):
             yield from self._broker_events(node_id)
         for topic_id, name in sorted(delta.deleted_topics.items(), key=lambda item: item[1]):
@@ -185,13 +219,14 @@ class Change:
         return None, None
 
     def _config_events(self, resource: ConfigResource) -> Iterator[ClusterEvent]:
-        changed = _changed(
-            self._before.configs.get(resource, {}), self._after.configs.get(resource, {})
-        )
-        names = tuple(name for name in changed if not is_hidden_config(name))
+        before = self._before.configs.get(resource, {})
+        after = self._after.configs.get(resource, {})
+        names = tuple(name for name in changed_keys(before, after) if not is_hidden_config(name))
         if not names:
             return
-        event = partial(self._event, Kind.CONFIGS, names=names)
+        described = (config_change(resource, name, before, after) for name in names)
+        changes = tuple(each for each in described if (each.before, each.after) != (None, None))
+        event = partial(self._event, Kind.CONFIGS, names=names, changes=changes)
         resource_type, name = resource
         if resource_type == r.RESOURCE_TOPIC and self._is_same_topic(name):
             yield event(topic=name)
@@ -199,25 +234,32 @@ class Change:
             yield event(group=name)
         elif resource_type == r.RESOURCE_BROKER:
             yield event(node=int(name) if name.isdecimal() else None)
+        elif resource_type == r.RESOURCE_CLIENT_METRICS:
+            yield self._event(Kind.CLIENT_METRICS, names=(bounded(name),), changes=changes)
 
     def _cluster_events(self, delta: MetadataDelta) -> Iterator[ClusterEvent]:
-        if delta.changed_features:
-            yield self._event(Kind.FEATURES, names=tuple(sorted(delta.changed_features)))
-        if users := {user for user, _ in _changed(self._before.scram, self._after.scram)}:
-            yield self._event(Kind.USERS, names=tuple(sorted(users)))
-        if delta.changed_acls:
-            yield self._event(Kind.ACLS)
-        if delta.changed_quotas:
-            yield self._event(Kind.QUOTAS)
+        before = self._before
+        after = self._after
+        if features := tuple(sorted(delta.changed_features)):
+            levels = (
+                changed_value(each, each, before.features, after.features) for each in features
+            )
+            yield self._event(Kind.FEATURES, names=features, changes=tuple(levels))
+        for user, keys in groupby(changed_keys(before.scram, after.scram), key=itemgetter(0)):
+            passwords = tuple(password_change(key, before.scram, after.scram) for key in keys)
+            yield self._event(Kind.USERS, names=(user,), changes=passwords)
+        for change in acl_changes(delta.changed_acls, before.acls, after.acls):
+            yield self._event(Kind.ACLS, changes=(change,))
+        for entity in sorted(delta.changed_quotas, key=repr):
+            former = before.quotas.get(entity, {})
+            if quotas := quota_changes(entity, former, after.quotas.get(entity, {})):
+                yield self._event(Kind.QUOTAS, changes=quotas)
+        for token_id in changed_keys(before.tokens, after.tokens):
+            change = token_change(token_id, before.tokens, after.tokens)
+            yield self._event(Kind.TOKENS, names=(token_id,), changes=(change,))
+        for node_id in sorted(before.controllers.keys() - after.controllers.keys()):
+            yield self._event(Kind.REQUEST, reason=f"controller {node_id} is unregistered")
 
 
 def _node_or_none(node_id: NodeId) -> NodeId | None:
     return None if node_id == NO_NODE else node_id
-
-
-def _changed(before: Mapping[Any, Any], after: Mapping[Any, Any]) -> tuple[Any, ...]:
-    """Return the sorted keys whose values differ."""
-    if before is after:
-        return ()
-    keys = before.keys() | after.keys()
-    return tuple(sorted(key for key in keys if before.get(key) != after.get(key)))

@@ -1,19 +1,22 @@
 """Describes a change of the metadata in log lines for the operator.
 
 The lines name new faults of brokers, new and deleted topics, and partitions with another leader
-or ISR.
+or ISR. The request of a client gets a further line, with what it has changed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Final
 
 from raftlog.base.ids import NO_NODE, format_uuid
+from raftlog.base.protocol.history import ClusterEvent, Kind
+from raftlog.base.protocol.history_text import LISTED_MAX, changes_text, escaped, owner_text
 from raftlog.node.core.metadata.entities import MetadataDelta, Partition
 from raftlog.node.core.metadata.image import MetadataImage
 
 NAMED_MAX: Final = 5  # Topics or partitions that one change names. More are only counted.
+EVENTS_PER_STEP: Final = 100
 PARTITIONS_READ_MAX: Final = 1_000  # Reading more would block the event loop.
 
 
@@ -58,6 +61,39 @@ def log_lines(before: MetadataImage, after: MetadataImage, delta: MetadataDelta)
             f"{len(lines)} partitions have changed: {leader_count} have another leader, "
             f"{len(lines) - leader_count} only another ISR"
         )
+
+
+def summary_of(events: Iterable[ClusterEvent]) -> Generator[None, None, str]:
+    """Return the first events of a request in words. Yield after each slice of the others."""
+    shown: list[str] = []
+    created = None
+    for count, event in enumerate(events, 1):
+        if count % EVENTS_PER_STEP == 0:
+            yield
+        if event.kind == Kind.TOPIC_CREATED:
+            created = event.topic
+        elif event.kind == Kind.PARTITION_CREATED and event.topic == created:
+            continue
+        if len(shown) == LISTED_MAX:
+            return f"{'; '.join(shown)}; and more"
+        shown.append(_event_text(event))
+    return "; ".join(shown)
+
+
+def _event_text(event: ClusterEvent) -> str:
+    if event.kind == Kind.REQUEST:
+        return event.reason or "the metadata has changed"
+    if event.kind in (Kind.TOPIC_CREATED, Kind.TOPIC_DELETED):
+        return f"topic {event.topic} is {event.kind.removeprefix('topic-')}"
+    if event.partition is not None:
+        replicas = ",".join(map(str, event.replicas))
+        leader = "none" if event.leader is None else event.leader
+        return f"{event.topic}-{event.partition} has leader {leader} and replicas {replicas}"
+    if event.kind == Kind.CONFIGS:
+        return f"{owner_text(event)}: {changes_text(event)}"
+    if event.kind == Kind.CLIENT_METRICS:
+        return f"client metrics {escaped(event.names[0])}: {changes_text(event)}"
+    return changes_text(event) if event.changes else f"node {event.node} is {event.kind}"
 
 
 def _new_faults(before: MetadataImage, after: MetadataImage, delta: MetadataDelta) -> Iterator[str]:

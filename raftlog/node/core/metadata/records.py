@@ -56,6 +56,7 @@ HISTORY_TAG: Final = 16001
 # The tags of the controller's reasons. They are only for events.py, and change no image.
 FENCE_REASON_TAG: Final = 16002
 BROKEN_LINK_TAG: Final = 16003
+REQUEST_TAG: Final = 16004
 # The size of the caches of patterns. A pattern is a partition's record with partition id 0.
 PATTERNS_KEPT_MAX: Final = 512
 
@@ -335,14 +336,28 @@ class RemoveAccessControlEntryRecord(MetadataRecord, frozen=True, kw_only=True):
     id: Uuid
 
 
+class RecordRequest(Struct, frozen=True, kw_only=True):
+    """The fields of `requesters.Requester`, for the next `record_count` records."""
+
+    version: Int16
+    record_count: Int32
+    principal: String
+    address: String
+    client_id: String
+    api: String
+    note: String
+
+
 @_record(20)
 class NoOpRecord(MetadataRecord, frozen=True, kw_only=True):
     """Changes nothing but the end of the log.
 
-    In a snapshot, it names topics that were deleted by request.
+    In a snapshot, it names topics that were deleted by request. In the log, it names the client
+    that has asked for the next records.
     """
 
     deleted_topics: Annotated[tuple[Uuid, ...], Versions(tag=HISTORY_TAG)] = ()
+    request: Annotated[RecordRequest | None, Versions(tag=REQUEST_TAG)] = None
 
 
 @_record(21)

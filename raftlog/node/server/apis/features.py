@@ -18,6 +18,7 @@ from raftlog.node.core.metadata.features import KRAFT_VERSION_FEATURE
 from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.quorum.quorum import Quorum
+from raftlog.node.server.audit import requester_of
 from raftlog.node.server.dispatch.api import Api, Shown, answers
 
 CONVERT_TIMEOUT_MS: Final = 5_000
@@ -93,7 +94,9 @@ class FeatureHandlers:
         if checked["error_code"] is not ErrorCode.none:
             return checked
 
+        note = ""
         if kraft_version > self._quorum.voters.kraft_version:
+            note = f"{KRAFT_VERSION_FEATURE} is set to {kraft_version}"
             try:
                 await self._quorum.convert(
                     validate_only=request.validate_only, timeout_ms=CONVERT_TIMEOUT_MS
@@ -105,6 +108,7 @@ class FeatureHandlers:
 
         deciding = partial(decide, validate_only=request.validate_only)
         reply: Mapping[str, Any] = await self._controller.submit(
-            deciding if request.validate_only else partial(confirmed, deciding)
+            deciding if request.validate_only else partial(confirmed, deciding),
+            by=requester_of(context, note=note),
         )
         return reply

@@ -42,6 +42,7 @@ from raftlog.node.core.coordinators.groups.classic.requests import (
 from raftlog.node.core.coordinators.groups.share.group import ShareGroup
 from raftlog.node.core.coordinators.groups.views import describe_classic, list_groups
 from raftlog.node.network.connection import RequestContext
+from raftlog.node.server.audit import log_change
 from raftlog.node.server.authorization import guards
 from raftlog.node.server.authorization.access import Access
 from raftlog.node.server.authorization.items import Items
@@ -312,7 +313,10 @@ class GroupHandlers:
     async def delete_groups(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:
         """Answer DeleteGroups. Only empty groups can be deleted. Their offsets are deleted, too."""
         group_ids = paced(dict.fromkeys(request.groups_names), may_pause=context.holds_connection)
-        return {"results": [await self._delete(group_id) async for group_id in group_ids]}
+        results = [await self._delete(group_id) async for group_id in group_ids]
+        deleted = (each["group_id"] for each in results if not each["error_code"])
+        log_change(context, "groups are deleted", deleted)
+        return {"results": results}
 
     async def _delete(self, group_id: str) -> dict[str, Any]:
         try:

@@ -26,6 +26,7 @@ from raftlog.base.protocol.messages import Fields
 from raftlog.base.slices import paced
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.network.connection import RequestContext
+from raftlog.node.server.audit import log_change
 from raftlog.node.server.authorization import guards
 from raftlog.node.server.authorization.items import Items
 from raftlog.node.server.dispatch.api import Api, answers
@@ -113,6 +114,14 @@ class LogAdminHandlers:
             for _, outcome in deletions
             if isinstance(outcome, asyncio.Future)
         ]
+        # The leader has deleted the records already, even if the wait for its followers fails.
+        begun = (
+            f"{name} before {'its end' if item.offset < 0 else f'offset {item.offset}'}"
+            for topic, (_, deletions) in zip(request.topics, topics, strict=True)
+            for item, (name, outcome) in zip(topic.partitions, deletions, strict=True)
+            if not isinstance(outcome, ApiError)
+        )
+        log_change(context, "records are deleted", begun)
         if waiting:
             await _ended(waiting)
 

@@ -158,7 +158,7 @@ class ClusterHandlers:
         asked = (
             map(image.topics.__getitem__, sorted(image.topics))
             if wants_all
-            else self._requested_topics(image, request, version)
+            else self._requested_topics(image, context, request)
         )
         # The authorized operations differ between clients, so such an entry can't be cached.
         with_operations = request.include_topic_authorized_operations
@@ -175,12 +175,13 @@ class ClusterHandlers:
             yield
 
     def _requested_topics(
-        self, image: MetadataImage, request: Fields, version: int
+        self, image: MetadataImage, context: RequestContext, request: Fields
     ) -> Iterator[Topic | dict[str, Any]]:
         """Yield each requested topic, or its error entry if it does not exist.
 
         Start to create the missing topics if that is allowed. They still get an error this time.
         """
+        version = context.api_version
         by_id = [
             topic.topic_id
             for topic in request.topics
@@ -227,7 +228,7 @@ class ClusterHandlers:
             }
 
         if missing:
-            self._auto_topics.create(missing)
+            self._auto_topics.create(missing, client=context)
 
     @answers(Api(ApiKey.DESCRIBE_CLUSTER, (0, 2), needs=guards.describe_cluster))
     def describe_cluster(self, context: RequestContext, request: Fields) -> Mapping[str, Any]:

@@ -50,6 +50,7 @@ from raftlog.node.core.metadata.features import TRANSACTION_VERSION
 from raftlog.node.core.metadata.image import MetadataImage, Topic
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.server.apis.groups import check_group_id
+from raftlog.node.server.audit import ResetLog, log_deleted_offsets
 from raftlog.node.server.authorization import guards
 from raftlog.node.server.authorization.items import Items
 from raftlog.node.server.authorization.needs import READ_GROUP, WRITE_TRANSACTION, Need
@@ -90,6 +91,7 @@ class OffsetHandlers:
         self._metadata = metadata
         self._replicas = replicas
         self._verifier = verifier
+        self._resets = ResetLog()
 
     # -- committing
 
@@ -127,6 +129,9 @@ class OffsetHandlers:
             codes = await self._decide(context, group_id, named, commit)
         except ApiError as error:
             return {"topics": await _finished(named.answers(context, repeat(error.code)))}
+        if request.generation_id_or_member_epoch < 0 and ErrorCode.none in codes:
+            stored = zip(named.offsets, codes, strict=True)
+            self._resets.note(context, group_id, (each[:3] for each, code in stored if not code))
         return {"topics": await _finished(named.answers(context, codes))}
 
     async def _decide(
@@ -338,6 +343,9 @@ class OffsetHandlers:
             )
         except ApiError as error:
             return {"error_code": error.code, "topics": ()}
+        outcomes = zip(places, codes, strict=True)
+        deleted = (f"{topic}-{number}" for (topic, number), code in outcomes if not code)
+        log_deleted_offsets(context, request.group_id, deleted)
         return {
             "error_code": ErrorCode.none,
             "topics": await _finished(named.answers(context, codes)),

@@ -11,6 +11,7 @@ from raftlog.base.protocol.messages import Fields
 from raftlog.node.controller.controller import Controller
 from raftlog.node.core.controller import directories, partitions, reassignments
 from raftlog.node.network.connection import RequestContext
+from raftlog.node.server.audit import requester_of
 from raftlog.node.server.dispatch.api import Api, Listeners, answers
 
 
@@ -32,7 +33,7 @@ class ElectionHandlers:
     def elect_leaders(
         self, context: RequestContext, request: Fields
     ) -> Awaitable[Mapping[str, Any]]:
-        return self._controller.elect_leaders(request)
+        return self._controller.elect_leaders(request, by=requester_of(context))
 
     @answers(
         Api(

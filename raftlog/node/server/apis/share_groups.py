@@ -44,6 +44,7 @@ from raftlog.node.core.metadata.features import SHARE_VERSION_FEATURE
 from raftlog.node.core.sharing.records_in_flight import RecordState
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.server.apis.groups import check_group_id, client_host
+from raftlog.node.server.audit import ResetLog, log_deleted_offsets
 from raftlog.node.server.authorization import guards
 from raftlog.node.server.authorization.items import Items
 from raftlog.node.server.authorization.needs import READ_GROUP, Need
@@ -68,6 +69,7 @@ class ShareGroupHandlers:
     ) -> None:
         self._coordinators = coordinators
         self._offsets = offsets
+        self._resets = ResetLog()
         self._metadata = metadata
 
     # -- membership
@@ -269,9 +271,14 @@ class ShareGroupHandlers:
             )
         except ApiError as error:
             return {"error_code": error.code, "error_message": str(error), "responses": ()}
+        stored = []
         async for (topic_id, number), problem in paced(errors.items()):
             name = self._metadata.image.topic_names.get(topic_id, "")
             problems[TopicPartition(name, number)] = problem
+            if problem is None:
+                stored.append((name, number, offsets[topic_id, number]))
+        if stored:
+            self._resets.note(context, request.group_id, stored)
         return {
             "error_code": ErrorCode.none,
             "responses": (_altered(topic, topics, problems) for topic in request.topics),
@@ -308,6 +315,8 @@ class ShareGroupHandlers:
                 problem = UnknownTopicOrPartition("There is no offset information to delete.")
             topic_id = topics[name].topic_id if name in topics else NO_UUID
             responses.append({"topic_name": name, "topic_id": topic_id, **_result(problem)})
+        done = (each["topic_name"] for each in responses if not each["error_code"])
+        log_deleted_offsets(context, request.group_id, done)
         return {"error_code": ErrorCode.none, "responses": responses}
 
 

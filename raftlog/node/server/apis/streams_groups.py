@@ -138,7 +138,8 @@ class StreamsGroupHandlers:
                     ],
                 }
                 for topic in missing
-            ]
+            ],
+            client=context,
         )
         if not refusals:
             return ""

@@ -6,7 +6,7 @@ The active controller answers. Source: KIP-853.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from raftlog.base.config.node import Settings
@@ -16,9 +16,11 @@ from raftlog.base.ids import NO_UUID, NodeId
 from raftlog.base.protocol.acls import Operation
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.messages import Fields
+from raftlog.node.controller.controller import Controller
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.quorum.quorum import Quorum
-from raftlog.node.quorum.voter_set import Address, KraftVersions, Member
+from raftlog.node.quorum.voter_set import Address, KraftVersions, Member, VoterSet
+from raftlog.node.server.audit import requester_of
 from raftlog.node.server.dispatch.api import Api, Listeners, answers
 
 SUPPORTED: Final = KraftVersions()
@@ -29,7 +31,10 @@ CHANGE_TIMEOUT_MS: Final = 9_000
 class VoterHandlers:
     """Changes the voters of `quorum`."""
 
-    def __init__(self, settings: Settings, *, quorum: Quorum, cluster_id: str) -> None:
+    def __init__(
+        self, settings: Settings, *, controller: Controller, quorum: Quorum, cluster_id: str
+    ) -> None:
+        self._controller = controller
         self._listener = settings.controller_listener_names[0]
         self._settings = settings
         self._quorum = quorum
@@ -59,7 +64,11 @@ class VoterHandlers:
             self._check_may_grow(member)
             await self._quorum.addresses.check(member)
         await self._quorum.change_voters(
-            lambda changes: changes.added(member),
+            self._noted(
+                context,
+                lambda changes: changes.added(member),
+                f"node {member.node_id} is being added to the voters",
+            ),
             what=f"adding node {member.node_id}",
             timeout_ms=min(max(request.timeout, 1), CHANGE_TIMEOUT_MS),
             is_awaited=request.ack_when_committed,
@@ -86,7 +95,11 @@ class VoterHandlers:
         directory_id = request.voter_directory_id or NO_UUID
         what = f"removing node {node_id}"
         await self._quorum.change_voters(
-            lambda changes: changes.removed(node_id, directory_id),
+            self._noted(
+                context,
+                lambda changes: changes.removed(node_id, directory_id),
+                f"node {node_id} is being removed from the voters",
+            ),
             what=what,
             timeout_ms=CHANGE_TIMEOUT_MS,
         )
@@ -139,6 +152,22 @@ class VoterHandlers:
                 **address,
             },
         }
+
+    def _noted[Changes](
+        self, context: RequestContext, decide: Callable[[Changes], VoterSet], note: str
+    ) -> Callable[[Changes], VoterSet]:
+        """Return `decide`, which also stores the client if it accepts the change.
+
+        The voters are a control record with an entry of its own. The client is stored in the entry
+        before it, because a leader that removes itself can't write afterwards.
+        """
+
+        def noting(changes: Changes) -> VoterSet:
+            voters = decide(changes)
+            self._controller.note_request(requester_of(context, note=note))
+            return voters
+
+        return noting
 
     def _check_may_grow(self, member: Member) -> None:
         """Refuse a new voter if this node would start a second quorum after losing its volume.

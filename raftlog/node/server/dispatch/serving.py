@@ -25,6 +25,7 @@ from raftlog.node.network.listener import Listener
 from raftlog.node.network.memory_budget import MemoryBudget
 from raftlog.node.quorum.membership.controllers import Controllers
 from raftlog.node.server.answers import Handler, RawHandler, Reply
+from raftlog.node.server.audit import requester_of
 from raftlog.node.server.authorization.access import Access
 from raftlog.node.server.authorization.needs import Rule, guarded, rule_of
 from raftlog.node.server.dispatch.api import Api, HasImage, Listeners, handlers_of
@@ -195,7 +196,9 @@ def decide_by(
                 and getattr(request, api.states)
                 and not getattr(request, "validate_only", False)
             )
-            return controller.submit(partial(confirmed, deciding) if is_change else deciding)
+            # The APIs that brokers do not forward are those between nodes.
+            by = requester_of(context) if api.is_forwarded else None
+            return controller.submit(partial(confirmed, deciding) if is_change else deciding, by=by)
 
         return handle
 

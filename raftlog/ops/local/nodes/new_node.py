@@ -164,6 +164,7 @@ def prepare_node(
     node_id: int,
     voters: str,
     cluster_id: str | None = None,
+    is_first: bool = False,
     listener: str | None = None,
     controller: str | None = None,
     secure: bool = False,
@@ -180,6 +181,7 @@ def prepare_node(
         node_id: The id of the node.
         voters: The value of `controller.quorum.voters`.
         cluster_id: The cluster to join. None for the first node of a new cluster.
+        is_first: Begin a new cluster, although `cluster_id` is given.
         listener: The address for clients.
         controller: The controller address of a node that will become a voter later.
         secure: Require TLS and a login.
@@ -198,7 +200,7 @@ def prepare_node(
         directory=directory.absolute(),
         node_id=node_id,
         voters=voters,
-        is_joining=cluster_id is not None,
+        is_joining=cluster_id is not None and not is_first,
         listener=listener,
         controller=controller,
         secure=secure,
@@ -210,12 +212,14 @@ def prepare_node(
     )
     _check_request(request)
     addresses = _choose_addresses(request)
-    if cluster_id is None:
+    if cluster_id is not None:
+        check_cluster_id(cluster_id)
+    if cluster_id is None or is_first:
         # An interrupted attempt may have written an id already.
         found_id = found_cluster_id(request.directory / DATA_DIRECTORY)
-        cluster_id = found_id or _new_cluster_id(request.directory)
-    else:
-        check_cluster_id(cluster_id)
+        if found_id is None:
+            _refuse_existing_cluster(request.directory)
+        cluster_id = cluster_id or found_id or new_kafka_id()
     configuration = _configure(request, addresses, cluster_id)
     advice = _advice(request, addresses, configuration, cluster_id)
 
@@ -249,7 +253,7 @@ def _choose_addresses(request: _Request) -> _Addresses:
     if not request.is_joining and clients and node_id not in clients:
         raise InvalidArgument(
             f"node {node_id} is not one of the voters, so it joins their cluster: "
-            "add its --cluster-id"
+            "add its --cluster-id, without --first"
         )
 
     controller = request.controller or ""
@@ -583,19 +587,15 @@ def check_options(
         )
 
 
-def _new_cluster_id(directory: Path) -> str:
-    """Return a new id.
-
-    Raises InvalidArgument if the directory has the folder `security` of an existing cluster.
-    """
+def _refuse_existing_cluster(directory: Path) -> None:
+    """Raise InvalidArgument if the directory has the folder `security` of an existing cluster."""
     path = directory / FOLDER / CLUSTER_ID_FILE
     if path.exists():
         found = path.read_text(encoding="ascii", errors="replace").strip()
         raise InvalidArgument(
-            f"{path.parent} belongs to an existing cluster: add --cluster-id {found}. "
+            f"{path.parent} belongs to an existing cluster: add --cluster-id {found}, without --first. "
             f"For a new cluster, delete {path}"
         )
-    return new_kafka_id()
 
 
 def _joining_controller(pairs: Mapping[str, str], voters: str, address: str) -> dict[str, str]:
@@ -617,7 +617,8 @@ def _open_protection(
     """Open the folder `security`, or create it for the first node. Raises ClientError."""
     if is_joining and not (directory / FOLDER).exists():
         raise ClientError(
-            f"copy the folder {FOLDER!r} from the directory of another node to {directory} first"
+            f"copy the folder {FOLDER!r} from the directory of another node to {directory} first. "
+            "If this is the first node of a new cluster, add --first"
         )
     return Protection(directory / FOLDER, authority_key=authority_key)
 
