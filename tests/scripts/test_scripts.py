@@ -177,6 +177,27 @@ def test_an_installation_that_was_replaced_by_a_copy_is_made_editable_again(tmp_
     assert installs()
 
 
+def test_progress_is_shown_without_a_terminal_also_while_no_line_comes(tmp_path):
+    # The input stays silent until the first line of progress has appeared.
+    done = bash(
+        'source "$SCRIPTS/environment.sh"; PROGRESS_PAUSE_S=1; '
+        "{ echo Collecting kio; until [[ -s log ]]; do sleep 0.1; done; } | show_progress 2>log",
+        tmp_path,
+    )
+    assert done.returncode == 0, done.stderr
+    assert " s: " in (tmp_path / "log").read_text()
+
+
+@pytest.mark.parametrize(
+    ("named", "reason"), [("3.14", ", the version that .python-version names"), ("3.1", "")]
+)
+def test_the_python_of_an_environment_is_named_once(tmp_path, named, reason):
+    fake_python(tmp_path / ".venv/bin/python", (3, 14))
+    (tmp_path / ".python-version").write_text(f"{named}\n")
+    done = bash('source "$SCRIPTS/environment.sh"; say_python .venv; say_python .venv', tmp_path)
+    assert done.stderr == f".venv uses Python 3.14{reason}\n"
+
+
 def fake_python(path, version):
     """Write a program that behaves like this version of Python in the checks of the scripts."""
     path.parent.mkdir(parents=True, exist_ok=True)

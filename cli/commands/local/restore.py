@@ -134,7 +134,7 @@ def restore(
         typer.Option(
             "--deleted",
             metavar="TOPIC",
-            help="Also restore this deleted topic, by name or id, and report on it. Can be repeated.",
+            help="Also restore this deleted topic, by name or id. Can be repeated.",
         ),
     ] = None,
     lists: Annotated[

@@ -10,8 +10,8 @@ from typing import Any, Final, Literal
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import WORKER_MARK, TopicPartition
-from raftlog.base.system.shells import SHELL
 from raftlog.base.text.display import counted
+from raftlog.base.text.shell import shell_command, with_options
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import (
     ClientError,
@@ -470,13 +470,16 @@ def _has_members(group: GroupDescription | None) -> Refused | None:
     """Return an error if the group has members, because they would overwrite new offsets."""
     if group is None or group.state in WITHOUT_MEMBERS:
         return None
+    removal = shell_command(
+        "raftlog", "groups", "remove-members", *with_options([group.name], "--all")
+    )
     return Refused(
         Code.NON_EMPTY_GROUP,
         (
             f"group {group.name} is {group.state} and has "
             f"{counted(len(group.members), 'member')}: stop its members first. A member that has "
             "crashed stays until its session times out, by default after 45 s. To remove it now, "
-            f"run `raftlog groups remove-members {SHELL.quote(group.name)} --all`"
+            f"run `{removal}`"
         ),
     )
 

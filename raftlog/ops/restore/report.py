@@ -99,8 +99,8 @@ def findings_of(
     """Return the report of a restore.
 
     Users, ACLs and quotas are counted in `image`. Segments are listed as unused only if the new
-    cluster `takes_over` the archive. `left_out` is None if those records were not read. With `only`,
-    the partitions of other topics, and the notices about them, are left out.
+    cluster `takes_over` the archive. `left_out` is None if those records were not read.
+    With `only`, the partitions of other topics, and the notices about them, are left out.
     """
     reported = [each for each in survey.all() if only is None or each.name.topic in only]
     own = [each for each in reported if each.name.topic not in INTERNAL_TOPICS]

@@ -151,7 +151,7 @@ def test_the_history_says_where_it_begins_after_a_snapshot(tmp_path: Path) -> No
     output, _ = run_here("log", "dump", str(directory))
     dumped = [line.split(" ", 4)[4] for line in output.splitlines() if line.startswith("  = ")]
     assert dumped[0] == told[0]
-    assert told[-1] in dumped
+    assert any(line.startswith(f"{told[-1]}, by user ") for line in dumped)
 
 
 def test_a_cut_of_the_log_leaves_the_latest_history(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -28,6 +28,7 @@ from raftlog.node.quorum.voter import Voter
 from raftlog.node.quorum.voter_set import Address, Member, VoterSet
 from raftlog.node.storage.disk.files import OsFiles
 from tests.kafka_node import JAVA
+from tests.released.test_requesters import SAMPLE
 
 TOPICS = 30
 
@@ -120,5 +121,8 @@ def test_kafka_dump_log_decodes_the_metadata(tmp_path: Path) -> None:
     assert "SnapshotHeader" in snapshot
     assert "SnapshotFooter" in snapshot
     assert '"name":"topic-1-0"' in snapshot
+    with_clients = dump(classpath, SAMPLE)
+    assert '"type":"NO_OP_RECORD"' in with_clients
+    assert '"type":"REMOVE_TOPIC_RECORD"' in with_clients
     bootstrap = dump(classpath, tmp_path / "bootstrap.checkpoint")
     assert "metadata.version" in bootstrap

@@ -12,12 +12,15 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import confluent_kafka
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from raftlog import Admin
+from raftlog.base.protocol.apis import ApiKey
 from raftlog.node.core.coordinators.keys import partition_of
 from raftlog.ops.local.ports import free_ports
 from raftlog.testing import Cluster
@@ -155,6 +158,26 @@ def test_a_jvm_broker_leads_follows_and_shuts_down(
         # With acks=all each broker must follow the other.
         _produce(cluster, partition, range(RECORDS))
         assert _consume(cluster, partition, RECORDS) == list(range(RECORDS))
+
+    # The JVM broker forwards a request, and reads the record that names its client.
+    with Admin(cluster.bootstrap_servers, timeout_s=60) as own:
+        topics = [
+            {
+                "name": "by-jvm",
+                "num_partitions": 1,
+                "replication_factor": 1,
+                "assignments": [],
+                "configs": [],
+            }
+        ]
+        ask_jvm = partial(own._brokers.ask, node_id=JVM_NODE)
+        ask_jvm(ApiKey.CREATE_TOPICS, {"topics": topics, "timeout": 30_000})
+        _, created, _ = own.cluster_history("by-jvm")
+        assert (created.user, created.address, created.client_id) == (
+            "ANONYMOUS",
+            "127.0.0.1",
+            "raftlog-cli",
+        )
 
     broker.terminate()  # A controlled shutdown, which the raftlog controller allows.
     assert broker.wait(60) is not None

@@ -260,6 +260,21 @@ def first_records_in(directory: Path) -> list[r.MetadataRecord]:
     ]
 
 
+@pytest.mark.parametrize(
+    ("options", "topics"), [(["--read-only"], {"gone"}), ([], {"gone", "tmp"})]
+)
+def test_the_report_of_a_deleted_topic_names_only_what_matters(
+    archive: Path, tmp_path: Path, options: list[str], topics: set[str]
+) -> None:
+    """A cluster that replaces the old one must also show that it loses the records of `tmp`."""
+    place = ("--dir", str(tmp_path / "new"), "--dry-run")
+    output, _ = run_here("restore", str(archive), *place, "--deleted", "gone", *options)
+    rows = output.partition("Partitions:\n")[2].partition("\n\n")[0].splitlines()[1:]
+    assert {row.split()[0] for row in rows} == topics
+    assert ("tmp" in output.replace(str(tmp_path), "").split()) == ("tmp" in topics)
+    assert "other topic" in output
+
+
 def test_a_larger_cluster_has_all_and_can_be_restored_again(
     archive: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -66,7 +66,9 @@ def test_log_directories(cli: CommandLine) -> None:
     }
     only = cli.json("cluster", "log-dirs", "--broker", "2", "-t", f"{topic}:0")["directories"]
     assert [(row["broker"], len(row["replicas"])) for row in only] == [(2, 1)]
-    assert cli("cluster", "log-dirs", "--replicas", "-t", topic).count(topic) == 4
+    table = cli("cluster", "log-dirs", "--replicas", "-t", topic)
+    # Both replicas of the large partition come first, although they are on different brokers.
+    assert [row.split()[2] for row in table.splitlines() if topic in row] == ["0", "0", "1", "1"]
     assert cli.errors("cluster", "log-dirs", "--broker", "77")[0].startswith(
         "broker 77: broker 77 is not available"
     )

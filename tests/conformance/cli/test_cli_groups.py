@@ -132,9 +132,8 @@ def test_describe_a_group_with_members_and_remove_them(cli: CommandLine, topic: 
         )
         assert {item["client"] for item in described["partitions"]} == {"reader"}
         assert f"{topic}:0,1" in cli("groups", "describe", group, "--members")
-        assert cli.errors("groups", "reset-offsets", group, "--to-earliest", "-t", topic) == [
-            f"group {group} is stable and has 1 member: stop its members first"
-        ]
+        (refusal,) = cli.errors("groups", "reset-offsets", group, "--to-earliest", "-t", topic)
+        assert refusal.startswith(f"group {group} is stable and has 1 member: stop its members")
         assert cli.errors("groups", "delete", "--yes", group) == [
             f"group {group}: it has members: stop them first"
         ]
@@ -143,6 +142,23 @@ def test_describe_a_group_with_members_and_remove_them(cli: CommandLine, topic: 
         ]
         removed = cli.json("groups", "remove-members", group, "--instance", "first")
         assert [item["instance"] for item in removed["removed"]] == ["first"]
+
+
+def test_the_advice_of_a_refused_reset_removes_a_crashed_member(
+    cli: CommandLine, topic: str
+) -> None:
+    group = unique("crashed")
+    # A static member does not leave its group when it ends, just like one that has crashed.
+    with member(cli, topic, group, **{"group.instance.id": "first"}):
+        pass
+    reset = ("groups", "reset-offsets", group, "--to-offset", "5", "-t", topic, "--execute")
+    (refusal,) = cli.errors(*reset)
+    assert "until its session times out" in refusal
+    cli(*refusal.split("`")[1].split()[1:])
+    cli(*reset)
+    assert {each["committed"] for each in cli.json("groups", "describe", group)["partitions"]} == {
+        5
+    }
 
 
 def test_watch_a_group_catch_up(cli: CommandLine, topic: str) -> None:

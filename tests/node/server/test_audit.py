@@ -10,7 +10,6 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from raftlog.ops.console.app import make_app
 from starlette.testclient import TestClient
 
 from raftlog import Admin
@@ -26,6 +25,7 @@ from raftlog.node.core.metadata.changed_values import config_change
 from raftlog.node.quorum import own_snapshots
 from raftlog.node.server import audit
 from raftlog.node.server.apis import APIS
+from raftlog.ops.console.server import make_app
 from raftlog.testing import Cluster
 from tests.in_process import run_here
 from tests.waiting import WAIT_S, catch_up, eventually
@@ -45,7 +45,7 @@ SETTINGS = {
     "auto.create.topics.enable": True,
     "auto.leader.rebalance.enable": False,
 }
-BY_ROOT = 'by user "root" at 127.0.0.1, client id "raftlog"'
+BY_ROOT = 'by user "root" at 127.0.0.1, client id "raftlog-cli"'
 # The APIs that brokers forward, but that change nothing.
 READING = {
     ApiKey.DESCRIBE_QUORUM,
@@ -180,7 +180,7 @@ def test_a_topic_that_is_created_on_first_use_names_the_client(
         ben._brokers.metadata(["first-use"], may_create=True)
     eventually(lambda: any(each.topic for each in admin.cluster_history("first-use")))
     _, created, *_ = admin.cluster_history("first-use")
-    assert (created.user, created.address, created.client_id) == ("ben", "127.0.0.1", "raftlog")
+    assert (created.user, created.address, created.client_id) == ("ben", "127.0.0.1", "raftlog-cli")
 
 
 def test_only_a_user_who_may_describe_the_cluster_sees_other_users(
@@ -306,7 +306,7 @@ def test_the_text_of_a_client_stays_text(logged: Callable[[], list[str]]) -> Non
             assert connection.recv(1)
         table, _ = run_here("cluster", "history", "t", "-b", servers)
         as_json, _ = run_here("cluster", "history", "t", "--json", "-b", servers)
-        with TestClient(make_app(Session(servers)), base_url="http://127.0.0.1") as browser:
+        with TestClient(make_app(Session(servers)), base_url="http://localhost:8080") as browser:
             eventually(lambda: "topic t is created" in browser.get("/cluster").text)
             page = browser.get("/cluster").text
 
@@ -331,5 +331,6 @@ def test_a_setting_says_how_long_the_history_is_kept(size_bytes: int, is_kept: b
         admin.delete_topic("gone")
         for number in range(60):
             admin.alter_quotas(user="anna", quotas={"producer_byte_rate": 1000 + number})
+        cluster.stop(1)
         cluster.restart(1)
         assert bool(events_of(admin, ApiKey.DELETE_TOPICS)) == is_kept

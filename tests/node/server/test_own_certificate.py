@@ -236,6 +236,28 @@ def test_the_files_for_clients_work_elsewhere(config: Path, tmp_path: Path) -> N
         assert "PRIVATE KEY" not in path.read_text()
 
 
+def test_a_script_chooses_the_id_of_a_secure_cluster(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster_id = "MkU3OEVBNTcwNTJENDM2Qg"
+
+    def init(node_id: int, *options: str) -> int:
+        voters = "1@127.0.0.1:7001,2@127.0.0.1:7002"
+        place = ["--node-id", str(node_id), "--dir", str(tmp_path / str(node_id))]
+        common = ["--secure", "--voters", voters, "--cluster-id", cluster_id]
+        return run(["quorum", "init", *common, *place, *options])
+
+    assert init(1) == 1
+    assert "add --first" in capsys.readouterr().err
+    assert init(1, "--first") == 0
+    shutil.copytree(tmp_path / "1" / "security", tmp_path / "2" / "security")
+    assert init(2, "--first") == 2
+    assert "without --first" in capsys.readouterr().err
+    assert init(2) == 0
+    for node in ("1", "2"):
+        assert cluster_id in (tmp_path / node / "data" / "meta.properties").read_text()
+
+
 def test_a_forgotten_cluster_id_is_noticed(
     config: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -593,8 +593,8 @@ def _refuse_existing_cluster(directory: Path) -> None:
     if path.exists():
         found = path.read_text(encoding="ascii", errors="replace").strip()
         raise InvalidArgument(
-            f"{path.parent} belongs to an existing cluster: add --cluster-id {found}, without --first. "
-            f"For a new cluster, delete {path}"
+            f"{path.parent} belongs to an existing cluster: add --cluster-id {found}, "
+            f"without --first. For a new cluster, delete {path}"
         )
 
 
