@@ -142,7 +142,7 @@ def change_everything(cluster: Cluster, admin: Admin) -> Iterator[tuple[ApiKey, 
     yield ApiKey.REMOVE_RAFT_VOTER, f"node {node} is being removed from the voters"
     admin.add_voter(node)
     yield ApiKey.ADD_RAFT_VOTER, f"node {node} is being added to the voters"
-    node = cluster.active_controller() % 3 + 1
+    node = min({1, 2, 3} - {node, cluster.active_controller()})
     admin.remove_voter(node)
     cluster.stop(node)
     eventually(lambda: admin.list_brokers()[node - 1].is_fenced)
