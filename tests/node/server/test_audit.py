@@ -143,10 +143,12 @@ def change_everything(cluster: Cluster, admin: Admin) -> Iterator[tuple[ApiKey, 
     admin.add_voter(node)
     yield ApiKey.ADD_RAFT_VOTER, f"node {node} is being added to the voters"
     node = min({1, 2, 3} - {node, cluster.active_controller()})
+    cluster.wait_until(lambda: node in cluster.newest_image().controllers)
     admin.remove_voter(node)
     cluster.stop(node)
     eventually(lambda: admin.list_brokers()[node - 1].is_fenced)
-    ask(admin, ApiKey.UNREGISTER_CONTROLLER, controller_id=node)
+    answer = ask(admin, ApiKey.UNREGISTER_CONTROLLER, controller_id=node)
+    assert not answer.error_code, answer
     yield ApiKey.UNREGISTER_CONTROLLER, f"controller {node} is unregistered"
     ask(admin, ApiKey.UNREGISTER_BROKER, broker_id=node)
     yield ApiKey.UNREGISTER_BROKER, f"node {node} is unregistered"
