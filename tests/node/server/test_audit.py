@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable, Iterator
 from typing import Any
 from unittest import mock
+from uuid import UUID
 
 import pytest
 from starlette.testclient import TestClient
@@ -20,6 +21,7 @@ from raftlog.base.protocol.messages import encode_request
 from raftlog.clients.admin.event_text import lines_of
 from raftlog.clients.connection.session import Session
 from raftlog.node.controller.decisions import ENTRY_RECORDS_MAX
+from raftlog.node.core.decision import Decision
 from raftlog.node.core.metadata import records as r
 from raftlog.node.core.metadata.changed_values import config_change
 from raftlog.node.quorum import own_snapshots
@@ -143,13 +145,17 @@ def change_everything(cluster: Cluster, admin: Admin) -> Iterator[tuple[ApiKey, 
     admin.add_voter(node)
     yield ApiKey.ADD_RAFT_VOTER, f"node {node} is being added to the voters"
     node = min({1, 2, 3} - {node, cluster.active_controller()})
-    cluster.wait_until(lambda: node in cluster.newest_image().controllers)
     admin.remove_voter(node)
     cluster.stop(node)
     eventually(lambda: admin.list_brokers()[node - 1].is_fenced)
-    answer = ask(admin, ApiKey.UNREGISTER_CONTROLLER, controller_id=node)
+    gone = r.RegisterControllerRecord(
+        controller_id=9, incarnation_id=UUID(int=9), end_points=(), features=()
+    )
+    active = cluster.node(cluster.active_controller()).controller.controller
+    cluster.run(lambda: active.submit(lambda image: Decision([gone], None)))
+    answer = ask(admin, ApiKey.UNREGISTER_CONTROLLER, controller_id=9)
     assert not answer.error_code, answer
-    yield ApiKey.UNREGISTER_CONTROLLER, f"controller {node} is unregistered"
+    yield ApiKey.UNREGISTER_CONTROLLER, "controller 9 is unregistered"
     ask(admin, ApiKey.UNREGISTER_BROKER, broker_id=node)
     yield ApiKey.UNREGISTER_BROKER, f"node {node} is unregistered"
 
