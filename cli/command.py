@@ -37,6 +37,7 @@ READ_ONLY_COMMANDS: Final = frozenset(
         "find-hanging",
         "brokers",
         "apis",
+        "can-stop",
         "log-dirs",
         "doctor",
         "consume",

@@ -152,6 +152,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "quotas": ("security.quotas",),
     "cluster": (
         "cluster.command",
+        "cluster.can_stop",
         "cluster.history",
         "cluster.log_dirs",
         "cluster.scrub",

@@ -38,6 +38,7 @@ from raftlog.clients.admin.queries.transactions import (
 )
 from raftlog.clients.admin.quorum import QuorumDescription, QuorumReplica
 from raftlog.clients.admin.quotas import Quota
+from raftlog.clients.admin.stopping import StopVerdict
 from raftlog.clients.admin.tokens import Token
 from raftlog.clients.admin.topics import (
     PartitionDescription,
@@ -52,6 +53,7 @@ from raftlog.clients.records.dead_letters.admin import Retried
 from raftlog.clients.records.record import ConsumedRecord, Content, JobRecord, Record, Structured
 from raftlog.clients.records.record_file import RecordFile
 from raftlog.clients.records.record_reader.iterator import RecordIterator
+from raftlog.node.core.stop_rule import StopCost
 from raftlog.ops.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
 from raftlog.ops.doctor.group_progress import GroupProgress, LagReason
 from raftlog.ops.doctor.pace import Pace
@@ -134,6 +136,8 @@ __all__ = [
     "Retried",
     "Scrub",
     "SkippedCheck",
+    "StopCost",
+    "StopVerdict",
     "StoredReplica",
     "Structured",
     "SupportedApi",

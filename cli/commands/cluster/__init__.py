@@ -1,6 +1,7 @@
 """The `raftlog cluster` command.
 
 command.py        show and unregister brokers; it defines the group, so start here
+can_stop.py       say whether a node can stop now
 history.py        show what the metadata log has committed
 log_dirs.py       show the disks of the brokers
 features.py       show and change feature levels

@@ -15,6 +15,7 @@ Queues    dead_letter_topics.py checks a dead-letter topic; retry_topics.py name
 Order     overtaking.py finds the ordered workers whose order more partitions would break
           holdups.py says what holds up a partition of an ordered worker
 Cluster   cluster.py, quorum.py, moving.py (reassignments; moves/ does the work)
+          stopping.py finds out whether a node can stop
 History   history.py; event_text.py prints its events, and placements.py replays them
 Watching  evidence.py says when a node is ready, from the answers that poller.py gets
           faults.py names slow, hung and full disks, from the brokers' health reports

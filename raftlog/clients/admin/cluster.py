@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -12,6 +13,7 @@ from raftlog.clients.connection.brokers import NO_LEADER
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from .arguments import OnError, Partitions, choose, successes, whole_number
+from .checked_calls import seconds_of
 from .choosing import broker_ids, node_id_of
 from .connected import Connected
 from .queries import features
@@ -21,6 +23,7 @@ from .queries.log_dirs import LogDirectory, directories_of
 from .queries.partitions import grouped, health_of
 from .queries.quorum import describe_quorum
 from .queries.reassignments import count_added
+from .stopping import StopVerdict, wait_for_stop
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +121,31 @@ class ClusterAdmin(Connected):
             Broker(broker.broker_id, broker.host, broker.port, broker.rack, bool(broker.is_fenced))
             for broker in registered
         ]
+
+    def can_stop(
+        self,
+        nodes: int | Iterable[int],
+        *,
+        wait_s: float = 0,
+        on_wait: Callable[[StopVerdict], object] | None = None,
+    ) -> StopVerdict:
+        """Say whether a node can stop now without costing the quorum, a leader or a minimum ISR.
+
+        The result is true only for yes. Otherwise it has the costs.
+
+        Args:
+            nodes: The id of a broker or controller, or the ids of several that stop together.
+            wait_s: Wait for a yes up to this long, unless waiting can't help. It may be `math.inf`.
+            on_wait: Called with each answer after which the wait continues.
+
+        Raises:
+            NotFound: The cluster has no such node.
+        """
+        node_ids = broker_ids(nodes) if isinstance(nodes, Iterable) else (node_id_of(nodes),)
+        if not node_ids:
+            raise InvalidArgument("name at least one node")
+        wait_s = seconds_of(wait_s, "wait_s", minimum=0, maximum=math.inf)
+        return wait_for_stop(self._brokers, node_ids, wait_s=wait_s, on_wait=on_wait)
 
     def unregister_broker(self, broker: int) -> None:
         """Remove the registration of a broker that will not come back.

@@ -16,5 +16,6 @@ decision.py      the result of a decider: records to commit, and a reply
 margin.py        which writes may use which part of the disk margin
 overload.py      whether this process runs on an overloaded machine
 progress.py      the limits and the facts by which links, disks and writes are judged
+stop_rule.py     what the stop of a node would cost
 token_bucket.py  a rate limiter
 """

@@ -533,6 +533,11 @@ class Quorum:
         """Return the progress of all voters. Only the leader knows that of the others."""
         return self._voter.describe(self._voter.journal.voters.in_force.ids)
 
+    @property
+    def connected(self) -> frozenset[NodeId]:
+        """The other controllers to which this one has a connection."""
+        return frozenset(self._voter.raft.connected)
+
     def describe_others(self) -> Sequence[VoterProgress]:
         """Return the progress of the connected controllers that are not voters."""
         return self._voter.describe(

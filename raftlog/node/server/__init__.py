@@ -18,6 +18,7 @@ work_reports.py              what a user may see of the progress and exceptions 
 run.py                       the process: settings, signals, logging, exit status
 __main__.py                  the entry point `python -m raftlog.node.server`
 supervised.py                the entry point of a node that is one of several on a machine
+own_stop.py                  logs what the stop of this node costs the cluster
 stall_watch.py               a thread that notices when the event loop stalls
 stall_guard.py               sends the clients of a stalled broker away once it is fenced
 open_files.py                divides the limit of open files between files and connections

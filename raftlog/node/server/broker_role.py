@@ -391,7 +391,16 @@ class BrokerRole:
             queues=self.share_groups.reports(),
             id_takers=self.transactions.churn.takers(),
             refusals=self._refusals(),
+            unloaded_partitions=self.coordinator_backlogs().count(None),
         )
+
+    def coordinator_backlogs(self) -> list[int | None]:
+        """Return the records left to replay in each coordinator partition, None if not loaded."""
+        return [
+            *self.coordinators.backlogs(),
+            *self.transactions.runtime.backlogs(),
+            *self.share_coordinators.runtime.backlogs(),
+        ]
 
     def _refusals(self) -> tuple[Refusal, ...]:
         slots = self._environment.connection_slots

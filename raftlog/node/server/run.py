@@ -337,6 +337,7 @@ async def _serve(settings: Settings, cluster_id: str | None, service: ServiceOpt
 
 async def _run_node(node: Node, managed: ManagedNode) -> int:
     from raftlog.node.server.disk_reserves import hold_reserves
+    from raftlog.node.server.own_stop import log_costs
 
     loop = asyncio.get_running_loop()
     asked_to_stop: asyncio.Future[signal.Signals] = loop.create_future()
@@ -361,6 +362,8 @@ async def _run_node(node: Node, managed: ManagedNode) -> int:
         logger.info("stopping on %s", asked_to_stop.result().name)
     gc.disable()  # The process ends soon, and a collection would hold the event loop for 10 ms.
     with TurnWatch(loop) as turns:
+        if node.is_ready and not node.failed.done():
+            await log_costs(node, is_local=LOCAL_CLUSTER_VARIABLE in os.environ)
         await node.stop()
     if node.failed.done():
         status = EXIT_USAGE if managed.options.notifies and node.is_refused else EXIT_FAILED

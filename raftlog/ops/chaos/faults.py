@@ -10,8 +10,11 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from raftlog.clients.admin.stopping import wait_for_stop
 from raftlog.clients.children.processes import is_running, raftlog_command
+from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
+from raftlog.clients.connection.session import Session
 
 from .cluster import ChaosCluster
 from .corruption import committed_segments, corrupt
@@ -283,17 +286,31 @@ class Faults:
             self._log(f"resumed {named(paused)}")
 
     def do_rolling_restart(self) -> None:
-        """Restart one node after the other. Each waits until all replicas are in sync."""
+        """Restart one node after the other. Each waits for the yes of `cluster can-stop`."""
         for node_id in self.cluster.nodes:
             self._restart(node_id)
         self.do_wait()
 
     def _restart(self, node_id: int) -> None:
-        self.do_wait()
+        self._wait_until_can_stop(node_id)
         self._stop([node_id], "restarted")
         self._log(f"stopped node {node_id}")
         self._sleep(0.5)
         self.do_start()
+
+    def _wait_until_can_stop(self, node_id: int) -> None:
+        """Wait for the yes of `cluster can-stop`. Where there is none, wait for the least cost."""
+        session = Session(self.cluster.bootstrap_servers, timeout_s=COMMAND_TIMEOUT_S)
+        with Brokers(session) as brokers:
+            verdict = wait_for_stop(
+                brokers, [node_id], wait_s=IN_SYNC_TIMEOUT_S, on_wait=lambda _: self._sleep(0)
+            )
+        answer = "; ".join([verdict.headline, *(cost.text for cost in verdict.costs)])
+        if not verdict.can_waiting_help:
+            self._log(answer)
+            self.do_wait()
+        elif not verdict:
+            raise ClientError(f"after {IN_SYNC_TIMEOUT_S:.0f} s, {answer}")
 
     def do_upgrade(self, nodes: str | int = "all") -> None:
         """Restart the nodes with this release, one after the other. It needs `--upgrade-from`."""

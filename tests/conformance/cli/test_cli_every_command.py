@@ -106,6 +106,7 @@ CALLS = {
     "tokens renew": refused("none", "token"),
     "tokens delete": refused("none", "token"),
     "cluster describe": Call(),
+    "cluster can-stop": refused("99", "has no node 99"),
     "cluster brokers": Call(),
     "cluster apis": Call(text="Produce"),
     "cluster history": Call(),

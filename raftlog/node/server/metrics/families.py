@@ -182,7 +182,7 @@ FIGURES: Final[tuple[Figure, ...]] = (
             "Partitions of groups, transactions and share groups whose replica here would have to "
             "be loaded after an election."
         ),
-        lambda node: _backlogs(node).count(None),
+        lambda node: _present(node.broker).coordinator_backlogs().count(None),
     ),
     (
         "kafka_server_coordinator_standby_lag_records",
@@ -190,7 +190,7 @@ FIGURES: Final[tuple[Figure, ...]] = (
             "Committed records that this broker has not replayed, "
             "in the loaded partitions of groups, transactions and share groups."
         ),
-        lambda node: sum(count or 0 for count in _backlogs(node)),
+        lambda node: sum(count or 0 for count in _present(node.broker).coordinator_backlogs()),
     ),
     (
         "kafka_server_event_loop_hold_max_seconds",
@@ -336,16 +336,6 @@ def families(node: Node) -> Generator[None, None, list[Any]]:
                 node.broker.archive_manager, topics_max=TOPICS_NAMED_MAX, other_topics=OTHER_TOPICS
             )
     return found
-
-
-def _backlogs(node: Node) -> list[int | None]:
-    """Return the records left to replay in each coordinator partition, None if it is not loaded."""
-    broker = _present(node.broker)
-    return [
-        *broker.coordinators.backlogs(),
-        *broker.transactions.runtime.backlogs(),
-        *broker.share_coordinators.runtime.backlogs(),
-    ]
 
 
 def _directories(logs: LogManager) -> Any:

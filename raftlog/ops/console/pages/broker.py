@@ -15,8 +15,10 @@ from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.configs import BROKER
 from raftlog.clients.admin.queries.log_dirs import directories_of
 from raftlog.clients.admin.queries.scrubs import scrub_report
+from raftlog.clients.admin.stopping import StopVerdict, judge_stop
 from raftlog.clients.connection.brokers import Brokers
-from raftlog.clients.connection.errors import NotFound
+from raftlog.clients.connection.errors import ClientError, NotFound
+from raftlog.node.core.stop_rule import StopCost
 
 from ..lists import Column, listed
 from ..node_metrics import memory_by_node
@@ -91,11 +93,15 @@ async def broker(request: Request) -> Response:
         (repair for disk in disks for repair in disk.repairs), key=lambda repair: -repair.time_ms
     )
     memory = await cluster.known_soon("memory", memory_by_node, fresh_s=MEMORY_FRESH_S) or {}
+    # A silent node or a missing quorum makes the answer slow, and the page must not wait for it.
+    ask = cluster.known if evidence.confirms_metadata else cluster.known_soon
+    stop = await ask(("can stop", wanted, evidence.confirms_metadata), stop_verdict, node.node_id)
     return render(
         request,
         "pages/broker.html",
         node=node,
         evidence=evidence,
+        stop=stop,
         memory_bytes=memory.get(node.node_id),
         directories=directories,
         scrubs=scrubs,
@@ -105,6 +111,14 @@ async def broker(request: Request) -> Response:
         configs=configs,
         listing=listed(request, replicas, COLUMNS, sort="-size", size=20),
     )
+
+
+def stop_verdict(brokers: Brokers, node_id: int) -> StopVerdict:
+    """Return the answer of `raftlog cluster can-stop`, with its error as an unknown cost."""
+    try:
+        return judge_stop(brokers, [node_id])
+    except ClientError as error:
+        return StopVerdict((node_id,), (StopCost("unknown", str(error)),))
 
 
 def replicas_of(brokers: Brokers, node_id: int) -> list[Replica]:

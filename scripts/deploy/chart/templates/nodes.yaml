@@ -36,7 +36,7 @@ spec:
           resources:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {cpu: 250m, memory: 32Mi}
-      terminationGracePeriodSeconds: 660
+      terminationGracePeriodSeconds: 780  # The hook's 120 s, and then the node's own stop.
       affinity: {{ toJson .Values.affinity }}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -68,6 +68,12 @@ spec:
             - {name: controller, containerPort: 9093}
             - {name: metrics, containerPort: 9404}
           resources: {{ toJson .Values.resources }}
+          # An update ignores the disruption budget, and a ready pod may have fallen behind. The wait
+          # is limited, because an uninstall stops all pods. After a no, the node logs the cost.
+          lifecycle:
+            preStop:
+              exec:
+                command: [sh, -c, 'timeout 120 raftlog cluster can-stop "${POD##*-}" --wait']
           livenessProbe:
             httpGet: {path: /alive, port: 9405}
             periodSeconds: 10
