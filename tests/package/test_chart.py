@@ -102,6 +102,15 @@ def test_scaling_restarts_no_pod() -> None:
     assert five["Service/raftlog-4-external"]["spec"]["ports"][0]["nodePort"] == 30094
 
 
+def test_a_pod_asks_about_its_own_node_before_it_stops(tmp_path: Path) -> None:
+    (tmp_path / "raftlog").write_text('#!/bin/sh\necho "$@"\n')
+    (tmp_path / "raftlog").chmod(0o755)
+    hook = node_of(render())["lifecycle"]["preStop"]["exec"]["command"]
+    variables = {"PATH": f"{tmp_path}:/usr/bin:/bin", "POD": "my-shop-12"}
+    asked = subprocess.run(hook, env=variables, capture_output=True, text=True, check=True)
+    assert asked.stdout == "cluster can-stop 12 --wait\n"
+
+
 def test_a_node_does_not_start_while_dns_may_have_its_old_address() -> None:
     pod = render("dnsCacheSeconds=60")["StatefulSet/raftlog"]["spec"]["template"]["spec"]
     assert "sleep 65 " in pod["initContainers"][-1]["command"][-1]

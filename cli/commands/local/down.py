@@ -6,7 +6,7 @@ import typer
 
 from raftlog.ops.local.files.machine_files import check_not_machine
 from raftlog.ops.local.up.last_uploads import LastUploads
-from raftlog.ops.local.up.running import DIRECTORY_DEFAULT, stop_cluster
+from raftlog.ops.local.up.running import DIRECTORY_DEFAULT, not_running_text, stop_cluster
 
 from ...command import CommandSession, command
 from ...terminal.output import StatusLine, print_json, print_text, print_warning
@@ -31,7 +31,7 @@ def down(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAULT
         )
     else:
         print_text(
-            f"no cluster runs in {directory}"
+            not_running_text(directory)
             if process is None
             else f"stopped the cluster in {directory}"
         )

@@ -12,8 +12,13 @@ from raftlog.base.version import VERSION
 from raftlog.clients.admin.evidence import READY
 from raftlog.clients.connection.session import Session
 from raftlog.ops.local.files.machine_files import check_not_machine
-from raftlog.ops.local.files.node_files import prepared_nodes
-from raftlog.ops.local.up.running import DIRECTORY_DEFAULT, lack_of_room, process_of
+from raftlog.ops.local.up.running import (
+    DIRECTORY_DEFAULT,
+    can_start,
+    lack_of_room,
+    not_running_text,
+    process_of,
+)
 from raftlog.ops.local.up.status import ClusterStatus, admin_config, cluster_status
 
 from ...command import CommandSession, command
@@ -42,8 +47,11 @@ def status(session: CommandSession, directory: DirectoryOption = DIRECTORY_DEFAU
     check_not_machine(directory)
     if not session.as_json and process_of(directory) is None:
         print_text(
-            f"no cluster runs in {directory}"
-            + (f"; `{up}` starts it" if prepared_nodes(directory) else "")
+            not_running_text(directory) + (f"; `{up}` starts it" if can_start(directory) else "")
+        )
+        print_text(
+            "For a cluster that runs in another way, as with `raftlog start`, "
+            "use `raftlog cluster describe` or `raftlog doctor`."
         )
         return EXIT_FAILED
     found = cluster_status(directory)

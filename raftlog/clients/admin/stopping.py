@@ -291,5 +291,6 @@ def _minimums(brokers: Brokers, topics: Collection[str]) -> dict[str, int]:
 def _lacks(problem: str) -> NotAuthorized:
     return NotAuthorized(
         Code.TOPIC_AUTHORIZATION_FAILED,
-        f"{problem}, so there is no answer. The user needs `describe` and `describe-configs` on all topics",
+        f"{problem}, so there is no answer. "
+        "The user needs `describe` and `describe-configs` on all topics",
     )

@@ -33,7 +33,7 @@ def test_a_cluster_in_the_background(tmp_path: Path) -> None:
     assert status(directory)[0] == 1
     assert run("down", "--dir", directory)[:2] == (
         0,
-        f"no cluster runs in {directory}\n",
+        f"`raftlog up` is not running in {directory}\n",
     )
     up = ("up", "--detach", "--nodes", 1, "--dir", directory, "--base-port", free_ports(3)[0])
     code, shown, errors = run(*up)

@@ -144,7 +144,7 @@ CALLS = {
     "start": refused("--insecure --set allow.insecure.listeners=false", "excludes", status=2),
     "restore": refused("missing", "missing"),
     "up": refused("--host 0.0.0.0", "--secure", status=2),
-    "status": refused("", "no cluster runs"),
+    "status": refused("", "`raftlog up` is not running"),
     "down": Call(),
     "profile add": Call("here"),
     "profile use": Call("here"),

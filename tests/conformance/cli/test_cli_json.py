@@ -224,6 +224,7 @@ ELSEWHERE = {
         ("jobs pause", "jobs resume", "jobs restart"), "tests/pipelines/jobs/test_requests.py"
     ),
     "jobs describe": "test_console_pipeline.py",
+    "cluster can-stop": "its status depends on the other tests' topics: test_can_stop.py",
     "mirror": "it needs two clusters: tests/pipelines/jobs/mirror",
     **dict.fromkeys(
         ("capture", "jobs snapshot", "jobs verify"), "they need PostgreSQL: tests/pipelines/jobs"

@@ -56,7 +56,7 @@ def test_up_starts_its_cluster(tmp_path: Path) -> None:
     options = "--secure", "--detach", "--nodes=1", "--no-console", f"--base-port={free_ports(3)[0]}"
     try:
         assert without_reader("up", directory, *options) == 0
-        assert not outcome_of("status", directory)[1].startswith("no cluster runs")
+        assert "is not running" not in outcome_of("status", directory)[1]
     finally:
         run_here("down", directory)
 

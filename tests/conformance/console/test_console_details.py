@@ -204,6 +204,7 @@ def test_a_topic_and_its_broker(browser: TestClient, admin: Admin, topic: str) -
     leader = admin.describe_topic(topic).partitions[0].leader
     assert f'href="/kafka/brokers/{leader}"' in browser.get("/").text
     page = browser.get(f"/brokers/{leader}", params={"search": topic}).text
+    assert re.search(f"node {leader} can(&#39;t)? stop", page)
     assert re.search(rf"{topic}-0</a></td>\s*<td>leader", page)
     assert "<meter" in page
     assert "node.id" in page

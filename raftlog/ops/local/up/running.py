@@ -24,6 +24,7 @@ from raftlog.clients.connection.errors import ClientError, file_errors, reason_o
 from raftlog.clients.connection.files import replace_file
 from raftlog.clients.connection.progress import Status
 from raftlog.node.storage.disk.spare_space import why_no_room
+from raftlog.ops.local.files.node_files import prepared_nodes
 
 LOCK_FILE: Final = ".up.lock"  # It contains the process id of `raftlog up`.
 # This file exists while `raftlog up` runs. After a kill, it stays until the nodes have ended.
@@ -161,6 +162,17 @@ def _wait_for_nodes(directory: Path, status: Status) -> bool:
     with contextlib.suppress(OSError):
         (directory / RUNNING_FILE).unlink()
     return has_waited
+
+
+def not_running_text(directory: Path) -> str:
+    """Say that `raftlog up` is not running here. That says nothing about other clusters."""
+    text = f"`raftlog up` is not running in {directory}"
+    return text + (", but nodes that were started otherwise are" if _data_in_use(directory) else "")
+
+
+def can_start(directory: Path) -> bool:
+    """True if the directory has nodes of `raftlog up`, and nothing else runs them."""
+    return bool(prepared_nodes(directory)) and _data_in_use(directory) is None
 
 
 def _data_in_use(directory: Path) -> Path | None:
