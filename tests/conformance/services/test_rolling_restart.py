@@ -186,8 +186,8 @@ def test_the_loop_of_the_manual_costs_clients_nothing(machines: Machines) -> Non
         Admin(client_config=machines.security / "admin.properties") as admin,
         Admin(client_config=machines.security / "app.properties") as app,
     ):
-        admin.create_acls("app", ["describe"], cluster=True)
-        admin.create_acls("app", ["describe"], topics=["orders"], deny=True)
+        admin.create_acls("app", operations="describe", cluster=True)
+        admin.create_acls("app", operations="describe", topics="orders", permission="deny")
         eventually(lambda: is_refused(app))
 
     shown = run_here("status", "--dir", str(machines.root / "north"), status=1)[0]
