@@ -7,7 +7,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from raftlog.clients.connection.brokers import NO_LEADER
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
@@ -23,7 +23,9 @@ from .queries.log_dirs import LogDirectory, directories_of
 from .queries.partitions import grouped, health_of
 from .queries.quorum import describe_quorum
 from .queries.reassignments import count_added
-from .stopping import StopVerdict, wait_for_stop
+
+if TYPE_CHECKING:
+    from .stopping import StopVerdict
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +143,8 @@ class ClusterAdmin(Connected):
         Raises:
             NotFound: The cluster has no such node.
         """
+        from .stopping import wait_for_stop  # It loads the protocol, which is slow.
+
         node_ids = broker_ids(nodes) if isinstance(nodes, Iterable) else (node_id_of(nodes),)
         if not node_ids:
             raise InvalidArgument("name at least one node")
