@@ -182,7 +182,8 @@ def commands_in(line: str) -> Iterator[list[str]]:
     for _, part in groupby(lexer, key=lambda word: word in ("|", "&&", ";")):
         words = list(takewhile(lambda word: word not in ("<", ">", ">>"), part))
         if words[:1] == ["raftlog"]:
-            yield words[1:]
+            # A part of a loop's variable, such as `${node%@*}`, is the id of a node.
+            yield ["1" if word.startswith("${node") else word for word in words[1:]]
 
 
 def parse(arguments: list[str]) -> None:
