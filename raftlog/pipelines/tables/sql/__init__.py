@@ -19,6 +19,7 @@ csv.py          reads the CSV files of a query
 csv_types.py    gives the types of such a file to `produce --types auto`
 guarded_cells.py  removes the guards against formulas where DuckDB parses a file
 json.py         reads JSON files, and the JSON columns of Parquet files
+long_numbers.py  finds the numbers of a JSON file that a double would round
 nested.py       finds and converts the fields within JSON columns
 ambiguity.py    finds the dates and numbers in files that have two meanings
 dates.py        reads the dates in files that do not begin with a full year
