@@ -19,10 +19,7 @@ archive_starts.py, and share archive_clusters.py.
 mirror.py measures `raftlog mirror`. Its clusters and programs are in mirror_setup.py, and its long
 link is delayed_link.py.
 
-links.py breaks links between nodes, and machines.py whole machines, with the faults of
-machines_faults.py. Both get their options from fault_command.py, and run each fault with
-fault_trial.py. The clients are fault_clients.py and FaultClient.java, and fault_history.py computes
-their pauses.
+faults/ runs chaos scenarios on raftlog and on Apache Kafka.
 
 memory.py runs the rows of memory_rows.py: the clients of memory_clients.py against the nodes of
 memory_node.py, which have a memory limit.

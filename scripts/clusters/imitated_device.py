@@ -34,6 +34,7 @@ class Counters(NamedTuple):
     written_bytes: int
     flushes: int
     flush_ms: int  # The time of all flushes that have ended.
+    in_flight: int  # The requests that have not.
 
 
 class ImitatedDevice:
@@ -100,6 +101,7 @@ class ImitatedDevice:
             written_bytes=int(fields[6]) * SECTOR_BYTES,
             flushes=int(fields[15]),
             flush_ms=int(fields[16]),
+            in_flight=int(fields[8]),
         )
 
     def write_back(self) -> None:

@@ -36,6 +36,16 @@ OPTIONS: Final = (
 )
 
 
+def format_storage(jars: str, config: Path, *, cluster_id: str) -> None:
+    tool = [*JVM, "-cp", jars, "kafka.tools.StorageTool", "format"]
+    options = [f"--cluster-id={cluster_id}", f"--config={config}"]
+    subprocess.run([*tool, *options], check=True, capture_output=True)
+
+
+def server_command(jars: str, config: Path) -> list[str]:
+    return ["java", *HEAP, *OPTIONS, "-cp", jars, "kafka.Kafka", str(config)]
+
+
 class KafkaCluster(LocalCluster):
     """A LocalCluster with Apache Kafka nodes. Call `fetch` first."""
 
@@ -60,18 +70,10 @@ class KafkaCluster(LocalCluster):
 
     def prepare(self, node: Node, settings: Mapping[str, str], *, cluster_id: str) -> None:
         write_properties(node.config, settings, heading=f"Node {node.node_id}.")
-        arguments = [
-            "kafka.tools.StorageTool",
-            "format",
-            "--cluster-id",
-            cluster_id,
-            "--config",
-            str(node.config),
-        ]
-        subprocess.run(["java", "-cp", self.jars, *arguments], check=True, capture_output=True)
+        format_storage(self.jars, node.config, cluster_id=cluster_id)
 
     def command(self, node: Node) -> list[str]:
-        return ["java", *HEAP, *OPTIONS, "-cp", self.jars, "kafka.Kafka", str(node.config)]
+        return server_command(self.jars, node.config)
 
 
 class TieredKafkaCluster(KafkaCluster):

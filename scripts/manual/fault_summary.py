@@ -1,7 +1,6 @@
 """Writes README's table of faults, from two tables of the page of benchmarks.
 
-`scripts/bench links` prints the table between the markers `links`. Between the markers `machines`
-stands the table that `scripts/bench machines` prints under "For README", or nothing.
+`scripts/bench faults --write` puts them between the markers `links` and `machines`.
 """
 
 from __future__ import annotations
@@ -63,9 +62,7 @@ def _pause_of_each_client(cell: str) -> str:
     """Reword a cell such as `confluent-kafka: 4.9 s; java: 4.8 s`. Equal pauses appear once."""
     pauses = {}
     for part in cell.split("; "):
-        client, separator, pause = part.partition(": ")
-        if not separator:
-            raise LookupError(f"{cell!r} names no client; use the table under 'For README'")
+        client, _, pause = part.rpartition(": ")  # A pace is that of all clients together.
         pauses[CLIENT_NAMES.get(client, client)] = _in_words(pause)
     different = set(pauses.values())
     if len(different) == 1:

@@ -157,7 +157,7 @@ def test_the_table_of_faults_has_only_the_links_until_the_machines_are_measured(
         ("confluent-kafka: 2.5 s; java: 31.0 s", "confluent-kafka: 2.5 s<br>Java: 31.0 s"),
         ("confluent-kafka: throughout; java: throughout", "until the repair"),
         ("java: - a write, throughout", "until the repair"),
-        ("java: 9 ms a write after 7.7 s", "slow writes for 7.7 s"),
+        ("9 ms a write after 7.7 s", "slow writes for 7.7 s"),
         ("java: 600 ms a write, throughout", "600 ms for each write, until the repair"),
     ],
 )
@@ -169,7 +169,7 @@ def test_the_table_of_faults_shows_what_a_bad_machine_costs_each_client(
 
 @pytest.mark.parametrize("printed", ["failed", "4.9 s / 5.2 s / 5.5 s", "java: stuck"])
 def test_the_table_of_faults_refuses_a_failed_trial_and_a_wrong_table(printed: str) -> None:
-    with pytest.raises(LookupError, match=r"names no client|not a measured pause"):
+    with pytest.raises(LookupError, match="not a measured pause"):
         faults_with(f"| bad | {printed} | java: 1.0 s |")
 
 

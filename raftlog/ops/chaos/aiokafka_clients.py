@@ -106,9 +106,7 @@ class _ProducerLoop:
             idempotent=spec.idempotent,
         )
         try:
-            delivery = await self.producer.send(
-                spec.topic, str(value).encode(), partition=partition
-            )
+            delivery = await self.producer.send(spec.topic, spec.encode(value), partition=partition)
         except Exception as error:
             self._record_failure(operation_id, error)
             return

@@ -54,6 +54,11 @@ class Spec:
     rack: str = ""  # Only a follower-reader has a rack.
     is_tuned: bool = True
     expects_loss: bool = False
+    record_bytes: int = 0
+
+    def encode(self, value: int) -> bytes:
+        """Return a producer's record: the number, padded with spaces."""
+        return str(value).encode().ljust(self.record_bytes)
 
     def tuned(self, settings: Settings) -> dict[str, Any]:
         """Return these settings of `tuning`, or none if the client runs with its defaults."""

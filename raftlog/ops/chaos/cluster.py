@@ -289,7 +289,14 @@ class ChaosCluster:
             more=more,
         )
         write_properties(node / CONFIG_FILE, pairs, heading=f"Node {node_id} of a chaos run.")
-        prepare_data_directory(self.data(node_id), cluster_id=self._cluster_id, node_id=node_id)
+        return self.install(node_id, node, client=client, cluster_id=self._cluster_id)
+
+    def install(self, node_id: int, node: Path, *, client: str, cluster_id: str) -> NodeProcess:
+        """Format the data of a node whose directory has its configuration, and return its process.
+
+        A subclass can run another broker, or give the node another disk.
+        """
+        prepare_data_directory(self.data(node_id), cluster_id=cluster_id, node_id=node_id)
         if self._wraps_disks:
             self.disks[node_id] = launcher.open_control(node / CONTROL_FILE)
         kind = _LaunchedNode if self._wraps_disks else NodeProcess

@@ -581,6 +581,7 @@ class Faults:
         to: str | int | None = None,
         links: str = "all",
         direction: str = "both",
+        above_bytes: int = 0,
     ) -> None:
         """Cut the links between `nodes` and `to`. No connection is closed, and nothing arrives."""
         chosen_before = self._chosen
@@ -611,8 +612,12 @@ class Faults:
             peers = "all clients" if links == CLIENTS else named(others)
             link_name = "client" if links == CLIENTS else links
             text = f"cut {link_name} links between {named(chosen)} and {peers} {WAYS[direction]}"
-        self._require_traffic(self.cluster.links.held, pairs, kinds, f"{text}, but it held back no")
-        self.cluster.links.cut(pairs, kinds=kinds)
+        if above_bytes:
+            text += f", for packets above {above_bytes} bytes"
+        held = self.cluster.links.held
+        complaint = f"{text}, but it held back no"
+        self._require_traffic(held, pairs, kinds, complaint, of_each_kind=not above_bytes)
+        self.cluster.links.cut(pairs, kinds=kinds, above_bytes=above_bytes)
         struck = chosen if to is None else chosen + others
         self._record_lasting_fault(NETWORK_LANE, "cut", text, struck)
 
@@ -641,6 +646,8 @@ class Faults:
         pairs: Pairs,
         kinds: Sequence[str],
         complaint: str,
+        *,
+        of_each_kind: bool = True,
     ) -> None:
         """Require that a new fault of these links meets traffic, of each kind that must be there.
 
@@ -655,7 +662,7 @@ class Faults:
                 lane=NETWORK_LANE,
             )
 
-        busy = [kind for kind in kinds if kind in self._kinds_in_use(pairs)]
+        busy = [kind for kind in kinds if of_each_kind and kind in self._kinds_in_use(pairs)]
         for kind in busy:
             require([kind], f"{kind} traffic")
         if not busy:

@@ -82,6 +82,8 @@ class Fleet:
         is_tuned: bool = True,
         expects_loss: bool = False,
         is_probe: bool = False,
+        record_bytes: int = 0,
+        clients: Sequence[Spec] = KINDS,
     ) -> None:
         has_both = has_aiokafka() and not is_probe
         self.libraries = (LIBRDKAFKA, AIOKAFKA) if has_both else (LIBRDKAFKA,)
@@ -93,15 +95,16 @@ class Fleet:
             "history": str(history),
             "is_tuned": is_tuned,
             "expects_loss": expects_loss,
+            "record_bytes": record_bytes,
         }
         self._log = log
         self._copies = copies
-        clients = KINDS[:1] if is_probe else KINDS
+        clients = clients[:1] if is_probe else clients
         copiers = COPIERS if copies else ()
         kinds = [
             kind
             for kind in (*clients, *copiers)
-            if kind.library in self.libraries and (observes or kind.role != "observer")
+            if (has_both or kind.library != AIOKAFKA) and (observes or kind.role != "observer")
         ]
         kinds += (Spec("follower-reader", LIBRDKAFKA, f"rd-{rack}", rack=rack) for rack in racks)
         shares = sum(kind.rate_per_s for kind in kinds)
@@ -204,9 +207,13 @@ class Fleet:
         spec = dataclasses.replace(
             kind, name=name, number=self._count * NUMBERS_PER_CLIENT, **common
         )
-        client = NodeProcess(self._count, name, ["chaos", "client", spec.to_json()], self._log)
+        client = self.process_of(spec, self._log)
         client.start(now_s=time.monotonic())
         return client
+
+    def process_of(self, spec: Spec, log: Path) -> NodeProcess:
+        """Return the process that runs a client. A subclass can add other libraries."""
+        return NodeProcess(self._count, spec.name, ["chaos", "client", spec.to_json()], log)
 
     def _wait(
         self, clients: Sequence[NodeProcess], *, timeout_s: float, sleep: Callable[[float], None]

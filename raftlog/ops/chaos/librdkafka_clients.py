@@ -125,7 +125,7 @@ class _ProducerLoop:
         try:
             self.producer.produce(
                 spec.topic,
-                str(value).encode(),
+                spec.encode(value),
                 partition=partition,
                 on_delivery=lambda error, message: self._record_delivery(
                     operation_id, error, message

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import random
 import re
 import struct
@@ -77,14 +78,18 @@ class Direction:
     def __init__(self) -> None:
         self.open = asyncio.Event()
         self.open.set()
+        self.passing_bytes = 0  # In namespaces, packets up to this size pass a cut.
         self.slowness = Slowness()
         # The packets, chunks and new connections that have met a cut, and a slow link.
         self.held = 0
         self.slowed = 0
 
-    def note_traffic(self) -> None:
+    def stops(self, size_bytes: float) -> bool:
+        return not self.open.is_set() and size_bytes > self.passing_bytes
+
+    def note_traffic(self, size_bytes: float = math.inf) -> None:
         """Count traffic that meets a fault. This is the evidence that the fault happened."""
-        self.held += not self.open.is_set()
+        self.held += self.stops(size_bytes)
         self.slowed += self.slowness != _FAST
 
 
@@ -107,9 +112,20 @@ class Network:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(CALL_TIMEOUT_S)
 
-    def cut(self, pairs: Iterable[tuple[int, int]], *, kinds: Sequence[str] = KINDS) -> None:
+    def cut(
+        self,
+        pairs: Iterable[tuple[int, int]],
+        *,
+        kinds: Sequence[str] = KINDS,
+        above_bytes: int = 0,
+    ) -> None:
         """Cut the direction from the first node of each pair to the second."""
-        self._change(pairs, kinds, lambda direction: direction.open.clear())
+
+        def close(direction: Direction) -> None:
+            direction.passing_bytes = above_bytes
+            direction.open.clear()
+
+        self._change(pairs, kinds, close)
 
     def slow(
         self, pairs: Iterable[tuple[int, int]], slowness: Slowness, *, kinds: Sequence[str] = KINDS

@@ -136,7 +136,7 @@ class Namespaces(Network):
         port = self._directions.get((source, target, BROKER_PORT))
         if (
             port is not None
-            and not port.open.is_set()
+            and port.stops(len(packet))
             and _ports_of(packet)[1] == self._broker_port
         ):
             port.note_traffic()
@@ -146,9 +146,9 @@ class Namespaces(Network):
         if direction is None:
             self._deliver(target, packet)
             return
-        direction.note_traffic()
+        direction.note_traffic(len(packet))
         slowness = direction.slowness
-        if not direction.open.is_set() or self._rng.random() < slowness.loss:
+        if direction.stops(len(packet)) or self._rng.random() < slowness.loss:
             return
         delay_s = slowness.delay_s + self._rng.uniform(-slowness.jitter_s, slowness.jitter_s)
         self._due_s[key] = max(self._due_s.get(key, 0.0), self._loop.time() + max(0.0, delay_s))

@@ -54,6 +54,7 @@ class Options:
     former_python: str | None = None  # The Python of the release that is upgraded.
     spare_nodes: int = 0
     is_tuned: bool = True
+    record_bytes: int = 0
     expects_loss: bool = False
     wraps_disks: bool = False
     has_client_proxies: bool = False
@@ -173,6 +174,7 @@ def make_options(
         copies=copies or scenario.copies,
         spare_nodes=scenario.spare_nodes,
         is_tuned=scenario.tuned,
+        record_bytes=scenario.record_bytes,
         wraps_disks=scenario.wraps_disks,
         has_client_proxies=scenario.vanishes,
         former_python=None if upgrade_from is None else str(upgrade_from.absolute()),

@@ -106,6 +106,8 @@ class ChaosRun:
         *,
         on_event: Callable[[Event], object] = lambda _: None,
         on_tick: Callable[[], object] = lambda: None,
+        make_cluster: Callable[..., ChaosCluster] = ChaosCluster,
+        make_fleet: Callable[..., Fleet] = Fleet,
     ) -> None:
         """Prepare the directory of the run. Raises ClientError if the history is not empty.
 
@@ -113,7 +115,11 @@ class ChaosRun:
         of the metadata log, a moment after they have happened.
 
         `on_tick` is called many times a second, and may read `timeline`.
+
+        With `make_cluster` and `make_fleet`, a comparison runs other brokers and clients.
         """
+        self._make_cluster = make_cluster
+        self._make_fleet = make_fleet
         self.options = options
         self._on_event = on_event
         self._on_tick = on_tick
@@ -218,7 +224,7 @@ class ChaosRun:
         options = self.options
         if options.bootstrap_servers is None:
             self.log(f"starting {options.nodes} nodes in {self.directory}; seed {options.seed}")
-            self.cluster = ChaosCluster(
+            self.cluster = self._make_cluster(
                 options.nodes,
                 directory=self.directory,
                 settings=options.node_settings,
@@ -257,7 +263,7 @@ class ChaosRun:
         options = self.options
         is_probe = options.program is not None
         rate_per_s = PROBE_RATE_PER_S if is_probe else options.rate_per_s
-        self.fleet = Fleet(
+        self.fleet = self._make_fleet(
             bootstrap_servers=servers,
             topic=self.topic,
             partitions=PARTITIONS,
@@ -270,6 +276,7 @@ class ChaosRun:
             copies=options.copies,
             is_tuned=options.is_tuned,
             expects_loss=options.expects_loss,
+            record_bytes=options.record_bytes,
         )
         missing = (
             "" if is_probe or len(self.fleet.libraries) > 1 else " (aiokafka is not installed)"

@@ -82,6 +82,7 @@ class Scenario:
     spare_nodes: int = 0
     parts: tuple[Scenario, ...] = ()
     tuned: bool = True
+    record_bytes: int = 0
     repeated_within_s: float | None = None
     repair_pauses_s_max: float | None = None
     keeps_leaders: bool = False
@@ -123,9 +124,11 @@ class Scenario:
 
     @property
     def needs_namespaces(self) -> bool:
-        """True if the scenario has faults on the links of clients, which need real packets."""
+        """True if the scenario needs real packets: for the links of clients, or for sizes."""
         return any(
-            step.arguments.get("clients") or step.arguments.get("links") == "clients"
+            step.arguments.get("clients")
+            or step.arguments.get("links") == "clients"
+            or step.arguments.get("above_bytes")
             for step in self.all_steps
         )
 

@@ -86,6 +86,11 @@ WORDS: Final = Values(
     "a list of strings",
     lambda value: isinstance(value, list) and all(isinstance(item, str) for item in value),
 )
+RECORD_BYTES_MAX: Final = 100_000
+RECORD_SIZE: Final = Values(
+    f"a whole number from 0 to {RECORD_BYTES_MAX}",
+    lambda value: _is_count(value) and value <= RECORD_BYTES_MAX,
+)
 NODES: Final = Values(
     "a role, or a node's number without quotes",
     _are_nodes,
@@ -112,6 +117,7 @@ FILE_KEYS: Final[Mapping[str, Key]] = {
     "copies": Key(
         SWITCH, "Clients also copy the topic in transactions. The copies must equal the original."
     ),
+    "record_bytes": Key(RECORD_SIZE, "The run's own producers pad their records to this size."),
     "nodes_min": Key(COUNT, "The scenario is refused with fewer `--nodes`. Default: 3."),
     "spare_nodes": Key(COUNT, "The number of brokers that the action `grow` adds. Default: 0."),
     "minutes": Key(NUMBER, "How long new rounds start, unless `--minutes` is given. Default: 1."),
@@ -209,6 +215,11 @@ ACTION_KEYS: Final[Mapping[str, Key]] = {
         "`--network namespaces`.",
     ),
     "direction": Key(_one_of(WAYS), "`out` cuts what `nodes` send, and `in` what they receive."),
+    "above_bytes": Key(
+        COUNT,
+        "Only larger packets are dropped, as in a tunnel with a wrong MTU. It needs "
+        "`--network namespaces`.",
+    ),
     "delay_ms": Key(NUMBER, "The delay of a link in each direction, or of each flush."),
     "jitter_ms": Key(NUMBER, "The delay varies by up to this much."),
     "loss_percent": Key(

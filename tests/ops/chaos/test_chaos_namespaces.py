@@ -117,6 +117,19 @@ def test_a_cut_direction_delivers_nothing_until_it_is_healed(net: Namespaces) ->
         assert comes_back(first, within_s=ARRIVES_S)
 
 
+def test_a_cut_can_drop_and_count_only_large_packets(net: Namespaces) -> None:
+    pairs = [(CLIENTS_NODE, 1)]
+    net.cut(pairs, kinds=[CLIENTS], above_bytes=1200)
+    with connect(1) as connection:
+        connection.sendall(b"small")
+        assert comes_back(connection, within_s=ARRIVES_S)
+        assert not net.held(pairs, [CLIENTS])
+        connection.sendall(bytes(1300))
+        assert not comes_back(connection, within_s=QUIET_S)
+        net.heal()
+        assert comes_back(connection, within_s=ARRIVES_S)
+
+
 def test_controller_links_can_be_cut_alone(net: Namespaces) -> None:
     controller, other = (
         run_inside(net, 1, TALK, address_of(2), str(port)) for port in (CONTROLLER_PORT, OTHER_PORT)

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 from clusters.local_cluster import Node
-from clusters.separate_machines import NODE_IDS, SeparateMachines, Switch
+from clusters.separate_machines import CONTROLLER_PORT, NODE_IDS, SeparateMachines
 
 from raftlog.clients.admin.queries.quorum import describe_quorum
 from raftlog.clients.connection.errors import ClientError
-from raftlog.ops.chaos.namespaces import address_of
+from raftlog.ops.chaos.namespaces import Namespaces, address_of
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.failover
@@ -52,10 +52,10 @@ class NamedMachines(SeparateMachines):
 @pytest.mark.long
 def test_the_cluster_forms_and_survives_its_controller(tmp_path: Path) -> None:
     try:
-        switch = Switch()
+        switch = Namespaces(NODE_IDS, controller_port=CONTROLLER_PORT, seed=0)
     except ClientError as error:
         pytest.skip(str(error))
-    with contextlib.closing(switch), NamedMachines(switch, tmp_path, has_tls=False) as cluster:
+    with contextlib.closing(switch), NamedMachines(switch, tmp_path) as cluster:
         cluster.start()
         cluster.wait_ready()
         former = cluster.controller()
