@@ -42,8 +42,8 @@ def format_storage(jars: str, config: Path, *, cluster_id: str) -> None:
     subprocess.run([*tool, *options], check=True, capture_output=True)
 
 
-def server_command(jars: str, config: Path) -> list[str]:
-    return ["java", *HEAP, *OPTIONS, "-cp", jars, "kafka.Kafka", str(config)]
+def server_command(jars: str, config: Path, *options: str) -> list[str]:
+    return ["java", *HEAP, *OPTIONS, *options, "-cp", jars, "kafka.Kafka", str(config)]
 
 
 class KafkaCluster(LocalCluster):

@@ -20,6 +20,8 @@ from raftlog.ops.local.up.supervisor import NodeProcess
 BLOCK_BYTES: Final = 4096
 LEFT_BYTES_MAX: Final = 1 << 20  # A disk with no more free space than this counts as full.
 HUNG_AFTER_S: Final = 2.0
+# The load is light, and the optimizing compiler would take the cores of other trials for minutes.
+QUICK_COMPILER: Final = "-XX:TieredStopAtLevel=1"
 
 
 class Foreign(NodeProcess):
@@ -110,7 +112,7 @@ class KafkaNodes(RaftlogNodes):
         self, node_id: int, node: Path, *, client: str, cluster_id: str
     ) -> NodeProcess:
         format_storage(self._jars, node / CONFIG_FILE, cluster_id=cluster_id)
-        command = server_command(self._jars, node / CONFIG_FILE)
+        command = server_command(self._jars, node / CONFIG_FILE, QUICK_COMPILER)
         return Foreign(node_id, client, command, node / "node.log")
 
 

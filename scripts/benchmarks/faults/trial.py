@@ -45,6 +45,7 @@ AIOKAFKA_CLIENTS: Final = (
     Spec("producer", AIOKAFKA, "aio-idempotent", 30),
     Spec("poller", AIOKAFKA, "aio-poller"),
 )
+WATCHED_S: Final = 12  # After the repair, because the return of leaders may cause a pause, too.
 RECOVERY_S_MAX: Final = 60  # A client that has not continued by then counts as stuck.
 # These problems of a run mean that it has not measured its row.
 NOT_MEASURED: Final = ("a fault did not happen", " failed: ")
@@ -160,6 +161,7 @@ class Trial(ChaosRun):
 
     def _conclude(self) -> Outcome:
         """First wait for the slowest client. The engine has only waited for the fastest."""
+        self.sleep((self.timeline.faults[0].outage.end_s or 0) + WATCHED_S - self.timeline.now_s())
         deadline_s = time.monotonic() + RECOVERY_S_MAX
         while time.monotonic() < deadline_s and any(map(self._is_stuck_now, self._names)):
             self.sleep(CALM_S / 4)
