@@ -27,6 +27,7 @@ from raftlog.ops.chaos.fleet import AIOKAFKA, LIBRDKAFKA, Fleet
 from raftlog.ops.chaos.history import LATENCY_SLOTS_PER_S
 from raftlog.ops.chaos.options import make_options
 from raftlog.ops.chaos.outcome import Outcome
+from raftlog.ops.chaos.roles import PARTITIONS
 from raftlog.ops.chaos.run import CALM_S, READY_TIMEOUT_S, ChaosRun
 from raftlog.ops.chaos.scenario import Scenario
 from raftlog.ops.chaos.timeline import NS_PER_S, Event
@@ -45,6 +46,8 @@ AIOKAFKA_CLIENTS: Final = (
     Spec("producer", AIOKAFKA, "aio-idempotent", 30),
     Spec("poller", AIOKAFKA, "aio-poller"),
 )
+CALM_NS: Final = int(CALM_S * NS_PER_S)
+STEADY_WRITE_S_MAX: Final = 0.1  # Well below the delays by which a slow node is recognized.
 WATCHED_S: Final = 12  # After the repair, because the return of leaders may cause a pause, too.
 RECOVERY_S_MAX: Final = 60  # A client that has not continued by then counts as stuck.
 # These problems of a run mean that it has not measured its row.
@@ -112,15 +115,26 @@ class Trial(ChaosRun):
         )
 
     def measure(self) -> Figures:
-        """Raises ClientError unless the fault has happened to a node that led partitions."""
+        """Raises ClientError unless the fault has happened, and to a healthy cluster."""
         outcome = self.run()
         for problem in outcome.problems:
             if any(words in problem for words in NOT_MEASURED):
                 raise ClientError(problem)
-        fault = self.timeline.faults[0]
-        if not self.timeline.views_since(fault.outage.start_s)[0].leads(fault.struck[0]):
-            raise ClientError("the cluster had a failover before the fault; is this machine busy?")
+        self._refuse_unsteady_start()
         return self._figures(outcome)
+
+    def _refuse_unsteady_start(self) -> None:
+        fault = self.timeline.faults[0]
+        view = self.timeline.views_since(fault.outage.start_s)[0]
+        is_intact = view.all_in_sync and view.leads(self._follower) == PARTITIONS // len(view.nodes)
+        if not is_intact or fault.struck[0] != self._follower:
+            raise ClientError("the cluster had a failover before the fault; is this machine busy?")
+        start_ns = self._at_ns(fault.outage.start_s)
+        write_s = self._median_write_s(start_ns - 2 * CALM_NS, start_ns - CALM_NS)
+        if write_s > STEADY_WRITE_S_MAX:
+            raise ClientError(
+                f"writes took {write_s:.2f} s before the fault; is this machine busy?"
+            )
 
     def _write_event(self, event: Event) -> None:
         with (self.directory / "run.log").open("a", encoding="utf-8") as log:
@@ -145,7 +159,7 @@ class Trial(ChaosRun):
 
         def try_next() -> str:
             # All nodes lead equally many partitions, so this one has the role "follower".
-            follower = min(addresses.keys() - {watch.newest().controller})
+            self._follower = follower = min(addresses.keys() - {watch.newest().controller})
             with WireClient(*addresses[follower], timeout_s=READY_TIMEOUT_S) as client:
                 asked = {"key_type": 0, "coordinator_keys": [next(groups)]}
                 (found,) = client.request(ApiKey.FIND_COORDINATOR, asked).coordinators
@@ -175,7 +189,7 @@ class Trial(ChaosRun):
 
     def _is_stuck_now(self, name: str) -> bool:
         now_ns = time.monotonic_ns()
-        return self._pause_s(name, now_ns - int(CALM_S * NS_PER_S), now_ns) >= CALM_S
+        return self._pause_s(name, now_ns - CALM_NS, now_ns) >= CALM_S
 
     def _pause_s(self, name: str, since_ns: int, end_ns: int) -> float:
         assert self._pauses is not None
@@ -184,22 +198,26 @@ class Trial(ChaosRun):
             raise ClientError(f"the client {name} has never written or read a record")
         return pause_s
 
+    def _at_ns(self, at_s: float) -> int:
+        return int((self.timeline.began_s + at_s) * NS_PER_S)
+
+    def _median_write_s(self, since_ns: int, end_ns: int) -> float:
+        slots = range(*(at_ns * LATENCY_SLOTS_PER_S // NS_PER_S for at_ns in (since_ns, end_ns)))
+        writes_s = [each for slot in slots for each in self.reader.latencies_s.get(slot, ())]
+        return statistics.median(writes_s or [math.inf])
+
     def _figures(self, outcome: Outcome) -> Figures:
         outage = self.timeline.faults[0].outage
         assert outage.end_s is not None
-        start_ns, repair_ns = (
-            int((self.timeline.began_s + at_s) * NS_PER_S)
-            for at_s in (outage.start_s, outage.end_s)
-        )
+        start_ns = self._at_ns(outage.start_s)
+        repair_ns = self._at_ns(outage.end_s)
         # The repair lets the last writes end sooner, so they say nothing about the pace.
-        last_ns = repair_ns - int(CALM_S * NS_PER_S)
+        last_ns = repair_ns - CALM_NS
         slow_s = self._scenario.slow_write_s
         slow_for_s = self.reader.slow_for_s(since_ns=start_ns, end_ns=last_ns, slow_s=slow_s)
         paced_ns = (start_ns + last_ns) // 2
         if slow_for_s is not None:
             paced_ns = start_ns + slow_for_s * NS_PER_S
-        slots = range(*(at_ns * LATENCY_SLOTS_PER_S // NS_PER_S for at_ns in (paced_ns, last_ns)))
-        writes_s = [each for slot in slots for each in self.reader.latencies_s.get(slot, ())]
         verdict = outcome.verdict
         return Figures(
             length_s=outage.end_s - outage.start_s,
@@ -209,7 +227,7 @@ class Trial(ChaosRun):
             }
             | dict.fromkeys(self._stuck, math.inf),
             slow_for_s=slow_for_s,
-            median_write_s=statistics.median(writes_s or [math.inf]),
+            median_write_s=self._median_write_s(paced_ns, last_ns),
             lost=(verdict.acks_all.lost, verdict.acks_1.lost),
             findings=[*outcome.problems, *sorted({each.kind for each in verdict.anomalies})],
         )
