@@ -10,7 +10,6 @@ from benchmarks.faults import nodes, tables
 from benchmarks.faults.trial import AIOKAFKA_CLIENTS, CLIENTS, Figures
 from clusters.imitated_device import Counters
 from manual import fault_summary
-from manual.markdown import between
 
 from raftlog.ops.chaos.scenario_files import load
 
@@ -37,9 +36,8 @@ def test_the_readme_takes_the_tables(
     figures = Figures(60, quick | {"java-producer": pause_s}, quick, slow_for_s, 0.02, (0, 0), [])
     results = {(row, system): figures for row in tables.ROWS for system in tables.SYSTEMS}
     page = tables.PAGE.read_text(encoding="utf-8")
-    for marker, rows in tables.TABLES.items():
-        page = between(page, marker, tables.table(marker, rows, list(tables.SYSTEMS), results))
-    readme = fault_summary.faults(page)
+    assert tables.with_results(page, {("power", "raftlog"): figures}) == page
+    readme = fault_summary.faults(tables.with_results(page, results))
     assert f"active controller | {link} | {link} |" in readme
     assert f"its power | confluent-kafka: 0.2 s<br>Java: {link} |" in readme
     assert f"each way | {pace} | {pace} |" in readme

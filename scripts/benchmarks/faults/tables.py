@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from clusters.kafka_cluster import KafkaCluster, Skipped
-from manual.markdown import between
+from manual.markdown import between, inside
 
 from benchmarks.faults.trial import AIOKAFKA_CLIENTS, CLIENTS, Batch, Figures, Task, Trial, say
 from raftlog.clients.connection.errors import ClientError
@@ -41,6 +41,7 @@ SYSTEMS: Final = {"raftlog": "raftlog", "kafka": KafkaCluster.name}
 WRITERS: Final = {"rd-plain": "confluent-kafka", "java-producer": "java"}
 READERS: Final = ("rd-member", "java-member", "aio-poller")
 WHOLE_MARGIN_S: Final = 1.0  # Answers that were under way may still arrive during a fault.
+HEADER_LINES: Final = 2
 STARTS_AT_ONCE: Final = 2
 SECONDS_MIN: Final = 5
 
@@ -96,6 +97,18 @@ def table(marker: str, rows: Iterable[str], systems: Sequence[str], results: Res
         cells = [CELLS[marker](scenario, each) if each else "failed" for each in found]
         lines.append([scenario.title, *cells])
     return _markdown(["fault", *(SYSTEMS[system] for system in systems)], lines)
+
+
+def with_results(page: str, results: Results) -> str:
+    """Replace the rows that were measured on all systems. So a failed row can be repeated alone."""
+    for marker, rows in TABLES.items():
+        lines = inside(page, marker).strip().splitlines()
+        for place, row in enumerate(rows, HEADER_LINES):
+            if all((row, system) in results for system in SYSTEMS):
+                *header, lines[place] = table(marker, [row], list(SYSTEMS), results).splitlines()
+                lines[:HEADER_LINES] = header
+        page = between(page, marker, "\n".join(lines) + "\n")
+    return page
 
 
 def details(results: Results) -> str:
@@ -171,7 +184,7 @@ def _parse_options() -> argparse.Namespace:
     add("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="default: both")
     add("--seconds", type=float, default=math.inf, help="end each fault after this time")
     add("--at-once", type=int, default=1, metavar="N", help="run N trials at once (default 1)")
-    add("--write", action="store_true", help="write each complete table into the manual")
+    add("--write", action="store_true", help="write the measured rows into the manual")
     add("--keep", action="store_true", help="keep the logs and histories")
     options = parser.parse_args()
     if not options.seconds >= SECONDS_MIN or options.at_once < 1:
@@ -196,12 +209,10 @@ def main() -> int:
     print(details(results))
     for marker, all_rows in TABLES.items():
         if rows := [row for row in options.rows if row in all_rows]:
-            text = table(marker, rows, options.systems, results)
-            print(text)
-            if options.write and results.keys() >= set(itertools.product(all_rows, SYSTEMS)):
-                page = between(PAGE.read_text(encoding="utf-8"), marker, text)
-                PAGE.write_text(page, encoding="utf-8")
-                say(f"wrote the table of {marker} into {PAGE}; now run scripts/pages")
+            print(table(marker, rows, options.systems, results))
+    if options.write:
+        PAGE.write_text(with_results(PAGE.read_text(encoding="utf-8"), results), encoding="utf-8")
+        say(f"wrote the rows that have both systems into {PAGE}; now run scripts/pages")
     has_passed = len(results) == len(options.rows) * len(options.systems) and not any(
         figures.findings for (_, system), figures in results.items() if system == "raftlog"
     )
