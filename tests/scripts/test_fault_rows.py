@@ -36,7 +36,7 @@ def test_the_readme_takes_the_tables(
     figures = Figures(60, quick | {"java-producer": pause_s}, quick, slow_for_s, 0.02, (0, 0), [])
     results = {(row, system): figures for row in tables.ROWS for system in tables.SYSTEMS}
     page = tables.PAGE.read_text(encoding="utf-8")
-    assert tables.with_results(page, {("power", "raftlog"): figures}) == page
+    assert tables.with_results(page, {}) == page
     readme = fault_summary.faults(tables.with_results(page, results))
     assert f"active controller | {link} | {link} |" in readme
     assert f"its power | confluent-kafka: 0.2 s<br>Java: {link} |" in readme

@@ -100,13 +100,16 @@ def table(marker: str, rows: Iterable[str], systems: Sequence[str], results: Res
 
 
 def with_results(page: str, results: Results) -> str:
-    """Replace the rows that were measured on all systems. So a failed row can be repeated alone."""
+    """Replace the cells that were measured. So a failed trial can be repeated alone."""
     for marker, rows in TABLES.items():
         lines = inside(page, marker).strip().splitlines()
         for place, row in enumerate(rows, HEADER_LINES):
-            if all((row, system) in results for system in SYSTEMS):
-                *header, lines[place] = table(marker, [row], list(SYSTEMS), results).splitlines()
-                lines[:HEADER_LINES] = header
+            scenario = load(str(path_of(row)))
+            _, *cells = lines[place].strip("| ").split(" | ")
+            for column, system in enumerate(SYSTEMS):
+                if figures := results.get((row, system)):
+                    cells[column] = CELLS[marker](scenario, figures)
+            lines[place] = f"| {' | '.join([scenario.title, *cells])} |"
         page = between(page, marker, "\n".join(lines) + "\n")
     return page
 
@@ -184,7 +187,7 @@ def _parse_options() -> argparse.Namespace:
     add("--systems", nargs="+", choices=SYSTEMS, default=SYSTEMS, help="default: both")
     add("--seconds", type=float, default=math.inf, help="end each fault after this time")
     add("--at-once", type=int, default=1, metavar="N", help="run N trials at once (default 1)")
-    add("--write", action="store_true", help="write the measured rows into the manual")
+    add("--write", action="store_true", help="write the measured cells into the manual")
     add("--keep", action="store_true", help="keep the logs and histories")
     options = parser.parse_args()
     if not options.seconds >= SECONDS_MIN or options.at_once < 1:
@@ -212,7 +215,7 @@ def main() -> int:
             print(table(marker, rows, options.systems, results))
     if options.write:
         PAGE.write_text(with_results(PAGE.read_text(encoding="utf-8"), results), encoding="utf-8")
-        say(f"wrote the rows that have both systems into {PAGE}; now run scripts/pages")
+        say(f"wrote the measured cells into {PAGE}; now run scripts/pages")
     has_passed = len(results) == len(options.rows) * len(options.systems) and not any(
         figures.findings for (_, system), figures in results.items() if system == "raftlog"
     )

@@ -129,8 +129,7 @@ class Trial(ChaosRun):
         is_intact = view.all_in_sync and view.leads(self._follower) == PARTITIONS // len(view.nodes)
         if not is_intact or fault.struck[0] != self._follower:
             raise ClientError("the cluster had a failover before the fault; is this machine busy?")
-        start_ns = self._at_ns(fault.outage.start_s)
-        write_s = self._median_write_s(start_ns - 2 * CALM_NS, start_ns - CALM_NS)
+        write_s = self._write_before_s(self._at_ns(fault.outage.start_s))
         if write_s > STEADY_WRITE_S_MAX:
             raise ClientError(
                 f"writes took {write_s:.2f} s before the fault; is this machine busy?"
@@ -172,6 +171,17 @@ class Trial(ChaosRun):
             super()._set_up()
         with contextlib.suppress(BrokenBarrierError):  # Another trial has failed.
             self._batch.all_started.wait()
+        # Records queue up while the nodes warm up. That backlog must not count as a pause.
+        deadline_s = time.monotonic() + RECOVERY_S_MAX
+        self.sleep(0)
+        while self._write_before_s(time.monotonic_ns()) > STEADY_WRITE_S_MAX:
+            if time.monotonic() > deadline_s:
+                return
+            self.sleep(CALM_S)
+
+    def _write_before_s(self, at_ns: int) -> float:
+        """Return the median time of the writes that began a little earlier, and so have ended."""
+        return self._median_write_s(at_ns - 2 * CALM_NS, at_ns - CALM_NS)
 
     def _conclude(self) -> Outcome:
         """First wait for the slowest client. The engine has only waited for the fastest."""
