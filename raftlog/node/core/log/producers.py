@@ -50,6 +50,7 @@ from raftlog.node.core.log.unknown_producers import UnknownProducers
 # A producer has at most 5 requests in flight. If all are truncated, the batch before must be known.
 BATCHES_KEPT: Final = 6
 NO_COORDINATOR_EPOCH: Final = -1
+UNKNOWN_OFFSET: Final = -1
 # Transactional batches that a truncation can undo without reading the log.
 CHANGES_MAX: Final = 1000
 PRODUCER_EPOCH_MAX: Final = 2**15 - 1
@@ -99,12 +100,13 @@ class ProducerState:
     seen_ms: int = 0  # When it last appended, monotonic. A batch's own timestamp may be anything.
     whole: bool = True  # True if `batches` has all batches that this producer ever appended here.
     marker_offset: Offset = -1  # Its last transaction marker. Snapshots do not have this.
+    # The log has every sequence of this epoch from this one on. Snapshots have only `batches`.
+    gapless_sequence: int = SEQUENCE_END
 
     def copy(self) -> ProducerState:
         state = self.epoch, self.coordinator_epoch, self.last_timestamp_ms, self.transaction_start
-        return ProducerState(
-            *state, self.batches.copy(), self.seen_ms, self.whole, self.marker_offset
-        )
+        rest = self.seen_ms, self.whole, self.marker_offset, self.gapless_sequence
+        return ProducerState(*state, self.batches.copy(), *rest)
 
     @property
     def last_sequence(self) -> int:
@@ -119,7 +121,30 @@ class ProducerState:
         for batch in self.batches:
             if batch.first_sequence == first and batch.last_sequence == last:
                 return batch
-        return None
+        return self._find_forgotten(header)
+
+    def _find_forgotten(self, header: BatchHeader) -> AppendedBatch | None:
+        """Recognize the retry of a batch that precedes `batches`. Its offset is unknown.
+
+        If a leader vanishes, Java's producer sends further batches to the new one at once, and
+        retries the unanswered batch only after its request timeout. It would retry a refusal until
+        its delivery timeout, and write nothing else to the partition meanwhile.
+        """
+        if not self.batches:
+            return None
+        oldest = self.batches[0]
+        first = header.base_sequence
+        last = header.last_sequence
+        is_stored = self.gapless_sequence <= first <= last < oldest.first_sequence
+        # Otherwise it is a later batch, whose sequence has wrapped around or was used again.
+        is_earlier = (
+            oldest.first_sequence - first < SEQUENCE_END // 2
+            and header.max_timestamp_ms <= oldest.max_timestamp_ms
+        )
+        if not (is_stored and is_earlier):
+            return None
+        # The answer waits until `last_offset` is committed.
+        return AppendedBatch(first, last, UNKNOWN_OFFSET, oldest.first_offset - 1, NO_TIMESTAMP)
 
 
 class StoredAge(NamedTuple):
@@ -484,6 +509,8 @@ class ProducerStates:
             return self._end(producer_id, state, marker, base_offset)
 
         batches = state.batches
+        if not batches or batches[-1][1] + 1 != first:
+            state.gapless_sequence = first
         if len(batches) == BATCHES_KEPT:
             del batches[0]
             state.whole = False
@@ -728,6 +755,8 @@ class ProducerStates:
                     if last_sequence >= 0
                     else NO_SEQUENCE
                 )
+                if state.last_sequence + 1 != first_sequence or not state.batches:
+                    state.gapless_sequence = first_sequence
                 state.batches.append(
                     AppendedBatch(
                         first_sequence,

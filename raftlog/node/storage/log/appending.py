@@ -86,7 +86,8 @@ class UnverifiedBatch(RaftlogError):
 class Appended(NamedTuple):
     """The result of an append.
 
-    For a duplicate batch nothing was written, and the offsets are those of the original batch.
+    For a duplicate batch nothing was written, and the offsets are those of the original batch. If
+    that is forgotten, `first_offset` is -1, and `last_offset` is at least its last one.
     """
 
     first_offset: Offset

@@ -7,6 +7,8 @@ import struct
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from hypothesis import given
+from hypothesis import strategies as st
 
 from raftlog.base.errors import InvalidProducerEpoch, NotEnoughReplicas, OutOfOrderSequenceNumber
 from raftlog.base.protocol.batches import BatchHeader, Record, encode_batch, parse_header
@@ -162,8 +164,40 @@ def test_the_last_batches_are_recognized_as_duplicates() -> None:
         duplicate = states.check(header(sequence))
         assert duplicate is not None
         assert (duplicate.first_offset, duplicate.last_offset) == (100 + sequence, 100 + sequence)
+    assert states.check(header(1))[2:4] == (-1, 101)
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from([0, 0, 0, 0, 2]), st.integers(1, 3)), max_size=20), st.data()
+)
+def test_only_stored_sequences_count_as_a_retry(steps, data) -> None:
+    """A follower takes gaps, and sequences wrap around."""
+    states = ProducerStates()
+    sequence = data.draw(st.sampled_from([0, 7, 2**31 - 12]))
+    stored = {}
+    for gap, count in [(0, 1), *steps]:
+        sequence = (sequence + gap) % 2**31
+        states.update(header(sequence, count=count), base_offset=len(stored), now_ms=0)
+        stored |= {(sequence + n) % 2**31: len(stored) + n for n in range(count)}
+        sequence += count
+    is_gapless = not any(gap for gap, _ in steps) and min(stored) == next(iter(stored))
+    for first in {(each + n) % 2**31 for each in stored for n in range(-9, 9)} | {0, 1}:
+        found = states.get(PRODUCER).find(header(first))
+        assert found is None or found.last_offset >= stored[first]
+        if (
+            is_gapless
+            and first in stored
+            and first < states.get(PRODUCER).batches[0].first_sequence
+        ):
+            assert found is not None
+
+
+def test_new_records_with_an_old_sequence_are_refused() -> None:
+    states = ProducerStates()
+    for sequence in range(8):
+        appended(states, header(sequence), sequence)
     with pytest.raises(OutOfOrderSequenceNumber):
-        states.check(header(1))
+        states.check(header(0)._replace(max_timestamp_ms=header(0).max_timestamp_ms + 1))
 
 
 def test_all_batches_in_flight_can_be_truncated_without_reading_the_log() -> None:
