@@ -11,6 +11,7 @@ EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_UNREACHABLE: Final = 3
 EXIT_WARNINGS: Final = 4  # `raftlog doctor` has found only warnings.
+EXIT_DRIFT: Final = 5  # `raftlog apply --check` has found a difference.
 EXIT_INTERRUPTED: Final = 130
 STATUSES: Final = {
     InvalidArgument: EXIT_USAGE,

@@ -1,7 +1,7 @@
 """The entry point of `raftlog`: loads a command, runs it, and prints any failure as one line.
 
-Exit status: 0 done, 1 failed, 2 wrong usage, 3 cluster unreachable, 4 only warnings, 130
-interrupted.
+Exit status: 0 done, 1 failed, 2 wrong usage, 3 cluster unreachable, 4 only warnings, 5 the
+cluster differs from a file, 130 interrupted.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftlog.base.system.pipes import discard, outlive_readers
 from raftlog.base.system.terminal import prepare_output
 from raftlog.base.text.names import nearest
 from raftlog.base.text.passwords import without_passwords
-from raftlog.clients.connection.errors import ClientError, reason_of
+from raftlog.clients.connection.errors import ClientError, Itemized, reason_of
 
 from .common_options import add_common_options
 from .exits import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE, exit_status
@@ -63,6 +63,7 @@ TASKS: Final[Mapping[str, Mapping[str, str]]] = {
         "doctor": "Say what is wrong with a cluster, and how to fix it.",
         "cluster": "Show the cluster and its history; add, rebalance and remove brokers.",
         "quorum": "Prepare nodes on several machines, and manage the quorum.",
+        "apply": "Give a cluster the topics, users, rights and quotas of a file.",
         "configs": "Show and change the configs of topics, brokers and groups.",
         "metrics": "Watch the cluster with Prometheus and Grafana.",
     },
@@ -106,6 +107,7 @@ MEANT: Final = {
     "brokers": "cluster brokers",
     "consumer-groups": "groups",
     "health": "doctor",
+    "diff": "apply --check",
 }
 LIKENESS_MIN: Final = 0.7  # With typer's 0.6, unrelated commands are suggested.
 
@@ -147,6 +149,7 @@ COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "offsets": ("offsets",),
     "groups": ("groups.command", "groups.offsets", "groups.dead_letters"),
     "transactions": ("transactions",),
+    "apply": ("apply",),
     "configs": ("configs",),
     "acls": ("security.acls",),
     "quotas": ("security.quotas",),
@@ -390,7 +393,8 @@ def _report(error: Exception, arguments: Iterable[str]) -> int:
     """Print an error and return the exit status."""
     urls = [argument for argument in arguments if re.match(r"[\w=+.-]+://", argument)]
     if isinstance(error, ClientError):
-        print_error(without_passwords(str(error), *urls))
+        for line in str(error).split("\n") if isinstance(error, Itemized) else [str(error)]:
+            print_error(without_passwords(line, *urls))
         return exit_status(error)
     # A usage error of typer, or of the click that it uses.
     format_message = getattr(error, "format_message", None)

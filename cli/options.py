@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -19,6 +20,14 @@ YesOption = Annotated[
 ValidateOption = Annotated[
     bool,
     typer.Option("--validate-only", help="Only check whether the cluster would accept the change."),
+]
+ApplyOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--apply",
+        metavar="FILE",
+        help="Give the cluster the topics, users, rights and quotas of this file.",
+    ),
 ]
 ArchiveOption = Annotated[
     str | None,

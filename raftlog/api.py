@@ -6,8 +6,10 @@ clients/records/, which import clients/admin/.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from raftlog.clients.admin.acls import AclAdmin
@@ -29,11 +31,13 @@ from raftlog.clients.admin.tokens import TokenAdmin
 from raftlog.clients.admin.topics import TopicAdmin
 from raftlog.clients.admin.transactions import TransactionAdmin
 from raftlog.clients.admin.users import UserAdmin
+from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.records.admin import RecordAdmin
 from raftlog.clients.records.dead_letters.admin import DeadLetterAdmin
 from raftlog.pipelines.job_state.partitions import PartitionAdmin
 
 if TYPE_CHECKING:
+    from raftlog.ops.apply.run import Applied
     from raftlog.ops.doctor.findings import Diagnosis
     from raftlog.ops.doctor.group_progress import GroupProgress
     from raftlog.pipelines.job_state.control import JobControl
@@ -83,6 +87,51 @@ class Admin(
         from raftlog.ops.doctor.diagnosis import diagnose_cluster
 
         return diagnose_cluster(self._brokers.live_session(), ignore=ignore)
+
+    def apply(
+        self,
+        file: str | os.PathLike[str],
+        *,
+        logins: str | os.PathLike[str] | None = None,
+        force: bool = False,
+        validate_only: bool = False,
+    ) -> Applied:
+        """Give the cluster the topics, users, rights and quotas of a file, like `raftlog apply`.
+
+        It never deletes a topic or a user, and never changes a password. After a failure, a second
+        call makes the remaining changes.
+
+        Args:
+            file: The path of the TOML file.
+            logins: The folder for the client files of new users. By default, it is beside your
+                profiles.
+            force: Also make changes that let records be deleted, move keys or remove rights.
+            validate_only: Only compare. `differs` of the result says if anything does.
+
+        Raises:
+            InvalidArgument: The file has mistakes. The message names their lines.
+            ClientError: A change is not possible, or needs `force`. Nothing is changed then.
+        """
+        from raftlog.ops.apply.file_parser import read_file
+        from raftlog.ops.apply.run import apply_file, make_plan
+
+        if not isinstance(file, str | os.PathLike):
+            raise InvalidArgument(f"file must be a path, not {type(file).__name__}")
+        if not isinstance(logins, str | os.PathLike | None):
+            raise InvalidArgument(f"logins must be a path, not {type(logins).__name__}")
+        wanted = read_file(file)
+        folder = None if logins is None else Path(logins)
+        if validate_only:
+            return make_plan(self._brokers, wanted, logins=folder, only_compares=True).result
+        consent = None if force else "to accept that, pass force=True"
+        return apply_file(self._brokers, wanted, logins=folder, consent=consent)
+
+    def export(self) -> str:
+        """Return the text of the file for `apply` that describes the cluster as it is now."""
+        from raftlog.ops.apply.cluster_state import read_definition
+        from raftlog.ops.apply.file_writer import file_text
+
+        return file_text(read_definition(self._brokers))
 
     def list_jobs(self) -> list[JobStatus]:
         """Return the status of each job, sorted by name, as `raftlog jobs` does.

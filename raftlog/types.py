@@ -54,6 +54,8 @@ from raftlog.clients.records.record import ConsumedRecord, Content, JobRecord, R
 from raftlog.clients.records.record_file import RecordFile
 from raftlog.clients.records.record_reader.iterator import RecordIterator
 from raftlog.node.core.stop_rule import StopCost
+from raftlog.ops.apply.run import Applied
+from raftlog.ops.apply.steps import FileChange
 from raftlog.ops.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
 from raftlog.ops.doctor.group_progress import GroupProgress, LagReason
 from raftlog.ops.doctor.pace import Pace
@@ -64,6 +66,7 @@ from raftlog.pipelines.job_state.reports import JobState, JobStatus
 
 __all__ = [
     "Acl",
+    "Applied",
     "Broker",
     "BrokerDescription",
     "BrokerLoad",
@@ -87,6 +90,7 @@ __all__ = [
     "Duration",
     "Elections",
     "Feature",
+    "FileChange",
     "Finding",
     "Fix",
     "FoundOffset",

@@ -27,8 +27,11 @@ OLD_AUTHORIZER = "kafka.security.auth.SimpleAclAuthorizer"
 
 
 @contextmanager
-def running_kafka(directory: Path) -> Iterator[str]:
-    """Yield the node's address. Skip the test if Kafka is not installed."""
+def running_kafka(directory: Path, settings: str = "") -> Iterator[str]:
+    """Yield the node's address. Skip the test if Kafka is not installed.
+
+    `settings` are lines that override the usual ones. {broker} and {controller} are its addresses.
+    """
     classpath = os.environ.get("KAFKA_CLASSPATH")
     if shutil.which("java") is None or not classpath:
         pytest.skip("Apache Kafka needs java and KAFKA_CLASSPATH")
@@ -43,6 +46,7 @@ def running_kafka(directory: Path) -> Iterator[str]:
         "transaction.state.log.min.isr=1\ntransaction.state.log.num.partitions=1\n"
         "share.coordinator.state.topic.replication.factor=1\n"
         "share.coordinator.state.topic.min.isr=1\nshare.coordinator.state.topic.num.partitions=1\n"
+        + settings.format(broker=broker, controller=controller)
     )
     java = [*JAVA, "-Xmx400m", "-cp", classpath]
     arguments = ["format", "--cluster-id", "5Dh3HEs2SNSSjK05fkaCzQ", "--config", str(config)]

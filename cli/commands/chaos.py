@@ -21,6 +21,7 @@ from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ..common_options import CLUSTER_OPTIONS, given_to, ignores
 from ..exits import EXIT_FAILED, EXIT_OK
+from ..options import ApplyOption
 from ..paths import WORDS
 from ..terminal.output import print_error, print_json, print_table, print_text
 from ..terminal.signals import noting_signals
@@ -247,6 +248,7 @@ def run(
             ),
         ),
     ] = None,
+    applied: ApplyOption = None,
     input_topic: Annotated[
         str | None, _of_program("--input", "TOPIC", "Write numbered records to this topic.")
     ] = None,
@@ -342,6 +344,7 @@ def run(
         keep=directory,
         copies=copies,
         upgrade_from=upgrade_from,
+        apply=applied,
         program={name: value for name, value in program.items() if value},
     )
     if options.in_namespaces and (missing := what_is_missing()) is not None:

@@ -17,6 +17,7 @@ plugin.py          the pytest fixtures
 nodes.py           configures, starts and stops the nodes
 clock.py           advances the cluster's time
 topics.py          creates topics without a client
+applying.py        applies a file of `raftlog apply`
 inspection.py      reads records, offsets and lag without a client
 report.py          describes the cluster when a test fails
 resetting.py       empties the cluster between tests

@@ -24,7 +24,7 @@ from raftlog.clients.connection.topic_changes import TopicChanges
 from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.node.server.node import Node
 from raftlog.node.storage.disk.files import OsFiles
-from raftlog.testing import report, resetting
+from raftlog.testing import applying, report, resetting
 from raftlog.testing.clock import ClusterClock
 from raftlog.testing.faults.faults import FAILING_SYNC, FULL, Fault, Faults
 from raftlog.testing.faults.requests import Selection
@@ -59,6 +59,7 @@ class ClusterOptions(TypedDict, total=False):
     directory: str | None
     racks: Sequence[str]
     start_time: datetime | None
+    apply: str | os.PathLike[str] | None
 
 
 # The clusters of this process, the newest last. Reports of failed tests describe them.
@@ -81,6 +82,7 @@ class Cluster:
         directory: str | None = None,
         racks: Sequence[str] = (),
         start_time: datetime | None = None,
+        apply: str | os.PathLike[str] | None = None,
     ) -> None:
         """Describe a cluster. No node runs until `start` is called or a `with` block begins.
 
@@ -91,13 +93,17 @@ class Cluster:
             directory: Where to keep the data. By default it is temporary, and `close` deletes it.
             racks: The racks that the nodes are spread over.
             start_time: Where the cluster's clock begins. By default, at the machine's time.
+            apply: A file of `raftlog apply`. The cluster has its topics after `start`, and again
+                after each `reset`.
 
         Raises:
+            ClientError: The file can't be read, or has a mistake.
             ValueError: `nodes` is less than 1.
             TypeError: `start_time` is not a datetime.
         """
         if nodes < 1:
             raise ValueError(f"a cluster needs at least one node, not {nodes}")
+        self._file = None if apply is None else applying.read(apply)
         self.node_ids: list[NodeId] = list(range(1, nodes + 1))
         self.cluster_id = format_uuid(uuid.uuid4())
         self._first_port = port
@@ -149,9 +155,12 @@ class Cluster:
             nodes, settings, options: The arguments of `Cluster`.
         """
         cluster = cls(nodes, settings, **options)
+        file, cluster._file = cluster._file, None  # The snapshot may have the same topics.
         cluster.start()
         try:
             cluster.load(snapshot)
+            cluster._file = file
+            cluster._apply_file()
         except BaseException:
             cluster.close()
             raise
@@ -218,9 +227,16 @@ class Cluster:
             running_clusters.append(self)
             kit_servers.add(self.bootstrap_servers)
             self.call(self._starter.start(self.node_ids))
+            self._apply_file()
         except BaseException:
             self.close()
             raise
+
+    def _apply_file(self) -> None:
+        if self._file is not None:
+            applying.apply(self._file, self.bootstrap_servers, self.directory)
+            self.call(applying.until_known(self.running_nodes))
+            self.run(self._faults.requests.recorder.clear)
 
     def close(self) -> None:
         """Stop all nodes at once, and delete the data unless `directory` was given."""
@@ -261,6 +277,7 @@ class Cluster:
         self.restart(*(node_id for node_id in self.node_ids if node_id not in self._nodes))
         self.call(resetting.reset(self.running_nodes))
         self.run(self._faults.requests.recorder.clear)
+        self._apply_file()
 
     def snapshot(self, *topics: str) -> Snapshot:
         """Copy topics with their records, configs and committed offsets, but no share groups.

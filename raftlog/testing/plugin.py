@@ -49,7 +49,8 @@ sys.meta_path.insert(0, _PlainImports())
 def raftlog_cluster_options() -> dict[str, Any]:
     """Arguments of `Cluster`.
 
-    Override this fixture in your `conftest.py`, for example to return `{"nodes": 1}`.
+    Override this fixture in your `conftest.py`, for example to return `{"nodes": 1}`, or
+    `{"apply": "cluster.toml"}`.
     """
     return {}
 
@@ -115,8 +116,8 @@ def raftlog_cluster_factory() -> Iterator[Callable[..., Cluster]]:
 
     clusters: list[Cluster] = []
 
-    def start(nodes: int = 3, settings: dict[str, Any] | None = None) -> Cluster:
-        cluster = Cluster(nodes, settings)
+    def start(nodes: int = 3, settings: dict[str, Any] | None = None, **options: Any) -> Cluster:
+        cluster = Cluster(nodes, settings, **options)
         clusters.append(cluster)
         cluster.start()
         return cluster

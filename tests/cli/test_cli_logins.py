@@ -55,8 +55,10 @@ def test_a_failure_keeps_the_password_and_its_file(root: tuple[str, ...], folder
     config = folder / "shop.properties"
     run_here(*root, "users", "set", "shop", "--out", str(config))
     for target in (folder, config / "below", folder / "shop.json"):
-        assert outcome_of(*root, "users", "set", "shop", "--out", str(target))[0]
-    run_here(*root, "users", "set", "shop", "--out", str(config), "--iterations", "1", status=1)
+        assert outcome_of(*root, "users", "set", "shop", "-y", "--out", str(target))[0]
+    run_here(
+        *root, "users", "set", "shop", "--out", str(config), "-y", "--iterations", "1", status=1
+    )
     assert list(folder.iterdir()) == [config]
     assert logs_in(config)
 
@@ -91,7 +93,9 @@ def test_a_refused_login_is_not_taken_for_a_silent_node(
     old, new = folder / "old.properties", folder / "new.properties"
     admin.create_acls("chief", operations="all", cluster=True)
     run_here(*root, "users", "set", "chief", "--out", str(old))
-    _, errors = run_here("--client-config", str(old), "users", "set", "chief", "--out", str(new))
+    _, errors = run_here(
+        "--client-config", str(old), "users", "set", "chief", "-y", "--out", str(new)
+    )
     assert f"{old}, with which this command has logged in, still has the old password" in errors
 
     host, port = cluster.bootstrap_servers.rsplit(":", 1)

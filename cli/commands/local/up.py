@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -12,9 +13,10 @@ import typer
 
 from raftlog.base.system import background
 from raftlog.base.system.signals import STOP_SIGNALS
+from raftlog.base.text.shell import shell_command
 from raftlog.clients.children.processes import raftlog_command
 from raftlog.clients.children.variables_file import variables_of
-from raftlog.clients.connection.session import BOOTSTRAP_DEFAULT
+from raftlog.clients.connection.session import BOOTSTRAP_DEFAULT, Session
 from raftlog.node.server.log_file import LogFile
 from raftlog.ops.local.monitoring.prometheus import how_to_watch
 from raftlog.ops.local.up.local_jobs import JOBS_FILE
@@ -25,7 +27,7 @@ from raftlog.ops.local.up.up_options import UpOptions, limits_in
 from ...command import CommandSession, command
 from ...common_options import Given
 from ...exits import EXIT_OK
-from ...options import ArchiveOption, DurableOption, SetOption, YesOption, parse_pairs
+from ...options import ApplyOption, ArchiveOption, DurableOption, SetOption, YesOption, parse_pairs
 from ...terminal.output import confirm, print_text, print_warning
 from ...terminal.signals import check_interrupted
 from .options import NODES_MAX, DirectoryOption
@@ -164,6 +166,7 @@ def up(
             help="Prepare a node again whose data is lost. It copies what the other nodes have.",
         ),
     ] = None,
+    applied: ApplyOption = None,
     overrides: SetOption = None,
     yes: YesOption = False,
 ) -> int:
@@ -189,6 +192,7 @@ def up(
         registry=registry,
         registry_port=registry_port,
     )
+    apply_to = None if applied is None else _applier(applied, options.directory)
     if not yes and limits_in(options.settings):
         _confirm_losses(options)
     release = _go_to_background(options.directory / LOG_OF_UP) if detach else None
@@ -212,8 +216,26 @@ def up(
         else:
             view_class = View
         with view_class(cluster, release=release) as view:
-            run_cluster(cluster, view, stop, compiles=compiles)
+            prepare = None if apply_to is None else partial(apply_to, view)
+            run_cluster(cluster, view, stop, compiles=compiles, prepare=prepare)
     return EXIT_OK
+
+
+def _applier(path: Path, directory: Path) -> Callable[[View, Session], None]:
+    """Check the file before a node starts, and return the function that applies it."""
+    from raftlog.ops.apply.file_parser import read_file
+    from raftlog.ops.apply.run import LOGINS_FOLDER, apply_at_start
+
+    file = read_file(path)
+
+    def apply_to(view: View, session: Session) -> None:
+        # --yes is no consent here: --detach adds it, and a service repeats it at each start.
+        command = shell_command("raftlog", "apply", path)
+        consent = f"to accept that, start without --apply, and run: {command}"
+        for line in apply_at_start(session, file, directory / LOGINS_FOLDER, consent=consent):
+            view.event("apply", line)
+
+    return apply_to
 
 
 def _confirm_losses(options: UpOptions) -> None:

@@ -20,13 +20,21 @@ from raftlog.clients.admin.users import (
     MECHANISMS,
     UserAdmin,
     check_offered,
+    password_change_warning,
 )
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 
 from ...command import CommandSession, command
 from ...options import YesOption
-from ...terminal.output import confirm, print_json, print_list, print_text, print_warning
+from ...terminal.output import (
+    confirm,
+    print_json,
+    print_list,
+    print_remark,
+    print_text,
+    print_warning,
+)
 
 app = typer.Typer(help="Show and change the users that log in with SCRAM.", no_args_is_help=True)
 
@@ -67,20 +75,32 @@ def set_user(
         ),
     ] = None,
     yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Accept a mechanism that no listener offers yet.")
+        bool,
+        typer.Option(
+            "--yes",
+            "-y",
+            help="Replace a password without a question, or accept a mechanism that no "
+            "listener offers yet.",
+        ),
     ] = False,
 ) -> None:
     """Create a user, or change its password.
 
-    The password is asked for, or read from standard input, unless --out is given.
+    The password is asked for, or read from standard input, unless --out is given. Programs that
+    have the old password fail at their next connection, so the command asks before it replaces
+    one. Without a terminal, it then needs --yes.
     """
     if mechanism not in MECHANISMS:
         raise InvalidArgument(f"--mechanism {mechanism!r} is not one of {', '.join(MECHANISMS)}")
     # A wrong password is reported without a cluster, too.
     password = read_password(name) if out is None else ""
-    if not yes:  # Refuse without a question, because standard input may have the password.
-        with Brokers(session) as brokers:
+    with Brokers(session) as brokers:
+        if not yes:  # Refuse without a question, because standard input may have the password.
             check_offered(brokers, mechanism, choice="--mechanism {}", consent="add --yes")
+        warning = password_change_warning(brokers, name, mechanism)
+    if warning is not None:
+        print_remark(warning)
+        confirm(f"Replace the password of {name}?", yes=yes)
     outdates_own_file = name == user_in(session.properties)
     if out is None:
         with connect(UserAdmin, session) as admin:

@@ -14,6 +14,7 @@ formulas.py        keeps text in a CSV file from becoming a formula, and undoes 
 decimal_marks.py   reads the numbers of a CSV file, also with decimal commas
 json_documents.py  splits a JSON file into its documents
 exact_json.py      JSON that keeps the digits of its numbers
+toml_keys.py       the lines of the keys in a TOML file; writes keys and values
 properties.py      .properties and .conf files
 
 Values:

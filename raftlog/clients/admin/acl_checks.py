@@ -33,6 +33,8 @@ OPERATIONS_OF: Final = {
         Operation.CLUSTER_ACTION,
         Operation.IDEMPOTENT_WRITE,
     },
+    ResourceType.DELEGATION_TOKEN: _OF_ALL,
+    ResourceType.USER: {Operation.ALL, Operation.CREATE_TOKENS, Operation.DESCRIBE_TOKENS},
 }
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import astuple, dataclass
 from fnmatch import fnmatchcase
 from functools import partial
@@ -36,12 +36,13 @@ if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
 
 
-def _text(member: Enum) -> str:
+def word_of(member: Enum) -> str:
+    """Return the word that users write, such as `describe-configs`."""
     return member.name.lower().replace("_", "-")
 
 
-OPERATIONS: Final = {_text(each): each for each in Operation if each > Operation.ANY}
-PERMISSIONS: Final = {_text(each): each for each in (Permission.ALLOW, Permission.DENY)}
+OPERATIONS: Final = {word_of(each): each for each in Operation if each > Operation.ANY}
+PERMISSIONS: Final = {word_of(each): each for each in (Permission.ALLOW, Permission.DENY)}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -77,7 +78,7 @@ class Resource(NamedTuple):
     name: str
 
     def __str__(self) -> str:
-        return resource_text(_text(self.kind), self.name_text)
+        return resource_text(word_of(self.kind), self.name_text)
 
     @property
     def name_text(self) -> str:
@@ -120,7 +121,7 @@ class AclAdmin(Connected):
             resources_of(topics, groups, transactional_ids, cluster) if has_resources else (None,)
         )
         for resource in resources:
-            wanted = _filter(user, resource, finds_patterns=True)
+            wanted = filter_of(user, resource, finds_patterns=True)
             answer = self._brokers.retry(partial(self._brokers.ask, ApiKey.DESCRIBE_ACLS, wanted))
             check(answer.error_code, answer.error_message)
             found.update(_found(each, acl) for each in answer.resources for acl in each.acls)
@@ -170,18 +171,15 @@ class AclAdmin(Connected):
                 "name at least one operation, and a resource with topics, groups, "
                 "transactional_ids or cluster"
             )
-        principal = _principal_of(user)
+        principal = principal_of(user)
         kind = _parse_permission(permission)
         address = WILDCARD if host is None else one_name(host, "host")
         acl_checks.check_principal(principal)
         acl_checks.check_host(address)
-        _check_rules(wanted)
+        check_rules(wanted)
         # The cluster itself refuses an empty kind of principal.
         if not principal.startswith(("User:", ":")) and is_raftlog(self._brokers):
-            raise InvalidArgument(
-                f"no login can match {principal!r}: raftlog knows only users, so name each user. "
-                f"If this is the name of one, write {f'User:{principal}'!r}"
-            )
+            raise InvalidArgument(no_login_text(principal))
         names = [each.name_text for each in resources if each.kind is ResourceType.TOPIC]
         doubts = [] if force else doubtful_topics(self._brokers, names)
         if doubts and kind is Permission.DENY:
@@ -193,15 +191,7 @@ class AclAdmin(Connected):
             doubts += filter(None, [doubtful_user(user, users)])
 
         creations = [
-            {
-                "resource_type": resource.kind,
-                "resource_name": resource.name,
-                "resource_pattern_type": resource.pattern,
-                "principal": principal,
-                "host": address,
-                "operation": operation,
-                "permission_type": kind,
-            }
+            creation_of(principal, kind, operation, resource, address)
             for resource, operation in wanted
         ]
         answer = self._brokers.ask_controller(
@@ -266,7 +256,7 @@ class AclAdmin(Connected):
         permission_type = Permission.ANY if permission is None else _parse_permission(permission)
         common = {"host_filter": host_filter, "permission_type": permission_type}
         filters = [
-            _filter(user, resource) | common | {"operation": operation}
+            filter_of(user, resource) | common | {"operation": operation}
             for resource in resources
             for operation in chosen
         ]
@@ -292,13 +282,25 @@ def doubtful_topics(brokers: Brokers, topics: Sequence[str]) -> list[str]:
         acl_checks.check_topic(text)
     if not set(topics) - {WILDCARD}:
         return []
-    names = topics_of(brokers.retry(lambda: brokers.metadata(None)), internal=True)
+    return close_topics(topics, topics_of(brokers.retry(brokers.metadata), internal=True))
+
+
+def close_topics(topics: Sequence[str], names: Collection[str]) -> list[str]:
+    """Return the lines of `doubtful_topics`, for a cluster whose topics have these `names`."""
     return [
         f"{text!r} matches no topic, but is close to {', '.join(similar[: acl_checks.NAMED_MAX])}"
         for text in topics
-        if not any(fnmatchcase(name, text) for name in names)
+        if text != WILDCARD
+        and not any(fnmatchcase(name, text) for name in names)
         and (similar := resembled(text, names))
     ]
+
+
+def no_login_text(principal: str) -> str:
+    return (
+        f"no login can match {principal!r}: raftlog knows only users, so name each user. "
+        f"If this is the name of one, write {f'User:{principal}'!r}"
+    )
 
 
 def missed_denial(doubts: Sequence[str], *, consent: str) -> str:
@@ -306,16 +308,16 @@ def missed_denial(doubts: Sequence[str], *, consent: str) -> str:
     return f"nothing was denied: {'; '.join(doubts)}. If the denial is for a later topic, {consent}"
 
 
-def _check_rules(rules: Sequence[tuple[Resource, Operation]]) -> None:
+def check_rules(rules: Sequence[tuple[Resource, Operation]]) -> None:
     """Raise InvalidArgument for a topic or an operation that no request can match."""
     kinds = dict.fromkeys(resource.kind for resource, _ in rules)
     for resource, operation in rules:
         if resource.kind is ResourceType.TOPIC:
             acl_checks.check_topic(resource.name_text)
         if not acl_checks.is_asked_for(operation, kinds):
-            others = ", ".join(map(_text, sorted(acl_checks.OPERATIONS_OF[resource.kind])))
+            others = ", ".join(map(word_of, sorted(acl_checks.OPERATIONS_OF[resource.kind])))
             raise InvalidArgument(
-                f"no request needs {_text(operation)} on {resource}; its operations are {others}"
+                f"no request needs {word_of(operation)} on {resource}; its operations are {others}"
             )
 
 
@@ -336,17 +338,17 @@ def resources_of(
         (ResourceType.TRANSACTIONAL_ID, transactional_ids),
     )
     found = [
-        _parse_resource(kind, name)
+        parse_resource(kind, name)
         for kind, names in given
         if names is not None
-        for name in names_of(names, _text(kind))
+        for name in names_of(names, word_of(kind))
     ]
     if cluster:
         found.append(Resource(ResourceType.CLUSTER, PatternType.LITERAL, CLUSTER_NAME))
     return found
 
 
-def _parse_resource(kind: ResourceType, text: str) -> Resource:
+def parse_resource(kind: ResourceType, text: str) -> Resource:
     if not text:
         raise InvalidArgument(f"the name of the {kind.name.lower()} is empty")
     if text != WILDCARD and text.endswith(WILDCARD):
@@ -366,11 +368,32 @@ def _parse_permission(text: str) -> Permission:
     return PERMISSIONS[text]
 
 
-def _principal_of(user: str) -> str:
+def principal_of(user: str) -> str:
     return user if ":" in one_name(user, "user") else f"User:{user}"
 
 
-def _filter(
+def user_of(principal: str) -> str:
+    name = principal.removeprefix("User:")
+    # Without `User:`, a name with a colon would be taken for a principal of another type.
+    return principal if ":" in name else name
+
+
+def creation_of(
+    principal: str, permission: Permission, operation: Operation, resource: Resource, host: str
+) -> dict[str, Any]:
+    """Return one item of a CreateAcls request."""
+    return {
+        "resource_type": resource.kind,
+        "resource_name": resource.name,
+        "resource_pattern_type": resource.pattern,
+        "principal": principal,
+        "host": host,
+        "operation": operation,
+        "permission_type": permission,
+    }
+
+
+def filter_of(
     user: str | None, resource: Resource | None, *, finds_patterns: bool = False
 ) -> dict[str, Any]:
     """Return a filter for ACLs.
@@ -389,7 +412,7 @@ def _filter(
         "resource_type_filter": ResourceType.ANY if resource is None else resource.kind,
         "resource_name_filter": None if resource is None else resource.name,
         "pattern_type_filter": pattern,
-        "principal_filter": None if user is None else _principal_of(user),
+        "principal_filter": None if user is None else principal_of(user),
         "host_filter": None,
         "operation": Operation.ANY,
         "permission_type": Permission.ANY,
@@ -410,13 +433,11 @@ def _found(resource: Fields, acl: Fields) -> Acl:
 def _acl(
     principal: str, permission: Permission, operation: Operation, resource: Resource, host: str
 ) -> Acl:
-    name = principal.removeprefix("User:")
     return Acl(
-        # Without `User:`, such a name would be taken for a principal of another type.
-        user=principal if ":" in name else name,
-        permission=_text(permission),
-        operation=_text(operation),
-        resource_type=_text(resource.kind),
+        user=user_of(principal),
+        permission=word_of(permission),
+        operation=word_of(operation),
+        resource_type=word_of(resource.kind),
         resource_name=resource.name_text,
         host=host,
     )

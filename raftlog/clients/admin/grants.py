@@ -52,7 +52,7 @@ def remove_grants(brokers: Brokers, user: str, grants: Sequence[Grant]) -> None:
     """
     if not grants:
         return
-    if _may_allow_everyone(brokers):
+    if may_allow_everyone(brokers):
         _create_placeholders(brokers, user, grants)
     filters = [_filter(user, *grant) for grant in grants]
     answer = brokers.ask_controller(ApiKey.DELETE_ACLS, {"filters": filters}, at_bootstrap=True)
@@ -61,7 +61,7 @@ def remove_grants(brokers: Brokers, user: str, grants: Sequence[Grant]) -> None:
             check(each.error_code, each.error_message)
 
 
-def _may_allow_everyone(brokers: Brokers) -> bool:
+def may_allow_everyone(brokers: Brokers) -> bool:
     """True unless each broker says that it refuses access to resources without ACLs."""
     try:
         values = [

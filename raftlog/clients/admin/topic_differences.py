@@ -57,17 +57,25 @@ def _of_partitions(topic: Fields, wanted: WantedTopic) -> Iterator[str]:
     count = len(topic.partitions)
     asked = len(wanted.assignment) if wanted.assignment else wanted.partitions
     if asked is not None and asked != count:
-        fix = _fix("add-partitions", topic.name, "--to", asked)
-        advice = fix if asked > count else "partitions can't be removed"
-        yield f"has {counted(count, 'partition')}, not {asked}; {advice}"
+        yield partitions_difference(topic.name, count, asked)
+
+
+def partitions_difference(topic: str, count: int, asked: int) -> str:
+    fix = _fix("add-partitions", topic, "--to", asked)
+    advice = fix if asked > count else "partitions can't be removed"
+    return f"has {counted(count, 'partition')}, not {asked}; {advice}"
+
+
+def replicas_difference(topic: str, count: int, asked: int) -> str:
+    fix = _fix("reassign", topic, "--replication-factor", asked, "--execute")
+    return f"has {counted(count, 'replica')}, not {asked}; {fix}"
 
 
 def _of_replicas(topic: Fields, wanted: WantedTopic) -> Iterator[str]:
     replicas = {each.partition_index: list(each.replica_nodes) for each in topic.partitions}
     factor = wanted.replication_factor
     if factor and (others := {len(nodes) for nodes in replicas.values()} - {factor}):
-        fix = _fix("reassign", topic.name, "--replication-factor", factor, "--execute")
-        yield f"has {counted(min(others), 'replica')}, not {factor}; {fix}"
+        yield replicas_difference(topic.name, min(others), factor)
     for number, nodes in enumerate(wanted.assignment or ()):
         if replicas.get(number, list(nodes)) != list(nodes):
             present, asked = (":".join(map(str, each)) for each in (replicas[number], nodes))
@@ -86,17 +94,17 @@ def _of_configs(
     by_name = {config.name: config for config in found}
     for name, value in wanted.items():
         config = by_name.get(name)
-        if config is None or _meaning(config, config.value or "") != _meaning(config, value):
+        kind = None if config is None else VALUE_TYPES.get(config.config_type)
+        if config is None or meaning(name, kind, config.value or "") != meaning(name, kind, value):
             present = f"no {name}" if config is None else f"{name}={config.value or ''}"
             fix = _fix("alter", topic, "--config", f"{name}={value}")
             yield f"has {present}, not {value}; {fix}"
 
 
-def _meaning(config: Fields, text: str) -> object:
-    """Return a value that is the same for all spellings."""
-    kind = VALUE_TYPES.get(config.config_type)
+def meaning(name: str, kind: str | None, text: str) -> object:
+    """Return a value that is the same for all spellings. `kind` is the type of the config."""
     try:
-        if config.name in RETENTION_LIMITS:
+        if name in RETENTION_LIMITS:
             return max(int(text), -1)  # Any negative value is no limit.
         if kind in WHOLE_NUMBERS:
             return int(text)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
@@ -20,7 +20,7 @@ from raftlog.clients.connection.wire import check
 
 from .acl_checks import NAMED_MAX
 from .arguments import is_sendable, one_name, whole_number
-from .connected import Connected
+from .connected import Connected, connect
 from .grants import Grant, grants_of, remove_grants
 from .queries.configs import BROKER, Resource, config_values
 
@@ -84,7 +84,8 @@ class UserAdmin(Connected):
     ) -> None:
         """Create a user, or change its password for one mechanism.
 
-        A password for the other mechanism stays valid.
+        Programs that still have the old password fail at their next connection. A password for the
+        other mechanism stays valid.
 
         Args:
             user: The name of the user.
@@ -177,7 +178,13 @@ def check_offered(brokers: Brokers, mechanism: str, *, choice: str, consent: str
     The advice uses the words of the caller's interface: `choice` is the format that selects a
     mechanism, and `consent` is the way to override the refusal, if there is one.
     """
-    offered = offered_mechanisms(brokers)
+    check_among(offered_mechanisms(brokers), mechanism, choice=choice, consent=consent)
+
+
+def check_among(
+    offered: Collection[str], mechanism: str, *, choice: str, consent: str = ""
+) -> None:
+    """Do what `check_offered` does, with the result of `offered_mechanisms`."""
     if offered and mechanism not in offered:
         usable = [f"use {choice.format(each)}, or " for each in MECHANISMS if each in offered]
         override = f". To store the password before you do that, {consent}" if consent else ""
@@ -185,6 +192,21 @@ def check_offered(brokers: Brokers, mechanism: str, *, choice: str, consent: str
             f"nobody could log in with {mechanism}, because the listeners offer only "
             f"{', '.join(sorted(offered))}; {''.join(usable)}add it to {ENABLED}{override}"
         )
+
+
+def password_change_warning(brokers: Brokers, user: str, mechanism: str) -> str | None:
+    """Return what a new password does to running programs, or None if it replaces none."""
+    try:
+        credentials = connect(UserAdmin, brokers).describe_user(user).credentials
+    except Refused:  # There is no such user, or the change itself will be refused, too.
+        return None
+    if all(each.mechanism != mechanism for each in credentials):
+        return None
+    return (
+        f"user {user} exists. Programs that still have its old password will fail at their next "
+        "connection, often within seconds. `raftlog docs rotate-a-password` shows how to "
+        "change a password without an outage"
+    )
 
 
 def known_users(brokers: Brokers) -> list[str]:

@@ -21,7 +21,7 @@ CONFIG_OPTION: Final = "--client-config"
 class ClientError(Exception):
     """The base of all errors of `Admin` and the other tools.
 
-    `str()` is one line that says what failed.
+    `str()` is one line that says what failed. The problems of a file for `apply` have a line each.
     """
 
     def __str__(self) -> str:
@@ -33,6 +33,14 @@ class ClientError(Exception):
 
 class InvalidArgument(ClientError):
     """An argument is wrong, or contradicts another one."""
+
+
+class Itemized(ClientError):
+    """Several problems, with one on each line of the message."""
+
+
+class Mistakes(Itemized, InvalidArgument):
+    """A file has mistakes."""
 
 
 class Interrupted(ClientError):

@@ -14,6 +14,8 @@ from typing import Any, Final
 from raftlog.base.text.addresses import servers_text
 from raftlog.clients.connection.errors import InvalidArgument
 from raftlog.clients.connection.session import parse_servers
+from raftlog.ops.apply.definition import ClusterFile
+from raftlog.ops.apply.file_parser import read_file
 
 from . import tuning
 from .expectations import LOSS
@@ -59,6 +61,7 @@ class Options:
     wraps_disks: bool = False
     has_client_proxies: bool = False
     program: Program | None = None
+    cluster_file: ClusterFile | None = None
     is_own_scenario: bool = False  # The user has written it, and its title.
 
     @property
@@ -91,6 +94,7 @@ def make_options(
     upgrade_from: Path | None = None,
     history: Path | None = None,
     keep: Path | None = None,
+    apply: Path | None = None,
     program: Mapping[str, Any] = {},
 ) -> Options:
     """Return the options for one scenario, for random scenarios, or for an existing cluster.
@@ -111,6 +115,9 @@ def make_options(
         )
     if nodes not in NODE_COUNTS:
         raise InvalidArgument(f"--nodes is 3 or 5, not {nodes}")
+    if apply is not None and bootstrap is not None:
+        raise InvalidArgument("--apply is for a run's own cluster; for yours, use `raftlog apply`")
+    applied = apply or (scenario.apply if scenario else None)
     seed = secrets.randbelow(10**6) if seed is None else seed
     common = Options(
         title="",
@@ -120,6 +127,7 @@ def make_options(
         nodes=nodes,
         rate_per_s=rate_per_s or (RATE_PER_S if own is None else PROGRAM_RATE_PER_S),
         program=own,
+        cluster_file=None if applied is None else read_file(applied),
         in_namespaces=in_namespaces,
         history=history,
         keep=keep,

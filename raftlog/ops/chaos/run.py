@@ -31,6 +31,8 @@ from raftlog.clients.admin.topics import TopicAdmin
 from raftlog.clients.connection.brokers import Brokers
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.connection.session import Session, parse_servers
+from raftlog.ops.apply.definition import ClusterFile
+from raftlog.ops.apply.run import LOGINS_FOLDER, apply_at_start
 
 from .client_base import copy_topic
 from .cluster import ChaosCluster, rack_of
@@ -130,9 +132,9 @@ class ChaosRun:
         self._may_lose_acks_1 = True
         self._load: Load | None = None  # The highest at which a limit was missed.
         self._judged: list[tuple[str, bool]] = []  # The expectations of the present round.
-        may_exist = options.bootstrap_servers or (
-            options.program and TOPIC in options.program.topics
-        )
+        self._file_topics = options.cluster_file.definition.topics if options.cluster_file else {}
+        taken = [*self._file_topics, *(options.program.topics if options.program else ())]
+        may_exist = options.bootstrap_servers or TOPIC in taken
         self.topic = f"{TOPIC}-{time.time_ns() // 10**6}" if may_exist else TOPIC
         self.partitions = [f"{self.topic}-{number}" for number in range(PARTITIONS)]
         self.directory = options.keep or Path(tempfile.mkdtemp(prefix="raftlog-chaos-"))
@@ -354,6 +356,8 @@ class ChaosRun:
         return self.watch.newest().brokers >= set(self.cluster.nodes)
 
     def _create_topics(self, servers: str) -> None:
+        if (file := self.options.cluster_file) is not None:
+            self._apply(file, servers)
         with Brokers(Session(servers, timeout_s=READY_TIMEOUT_S)) as brokers:
             # An existing cluster may have other defaults, so the topics get their own values.
             settings = self.options.settings
@@ -365,9 +369,22 @@ class ChaosRun:
             names = [self.topic, *(program.topics if program else ())]
             if self.options.copies:
                 names += [copy_topic(self.topic, library) for library in (LIBRDKAFKA, AIOKAFKA)]
+            names = [name for name in names if name not in self._file_topics]
             connect(TopicAdmin, brokers).create_topics(
                 names, partitions=PARTITIONS, replication_factor=replicas, configs=configs
             )
+
+    def _apply(self, file: ClusterFile, servers: str) -> None:
+        """The run writes to each partition of a program's topics, and aims faults by number."""
+        topics = dict(file.definition.topics)
+        for name in self.options.program.topics if self.options.program else ():
+            if name in topics:
+                if topics[name].partitions not in (None, PARTITIONS):
+                    self.log(f"topic {name} gets {PARTITIONS} partitions, as in every run")
+                topics[name] = topics[name]._replace(partitions=PARTITIONS)
+        fitted = replace(file, definition=replace(file.definition, topics=topics))
+        for line in apply_at_start(Session(servers), fitted, self.directory / LOGINS_FOLDER):
+            self.log(line)
 
     # --- during ---
 

@@ -88,6 +88,7 @@ class Scenario:
     keeps_leaders: bool = False
     expect: tuple[str, ...] = ()
     optional: bool = False
+    apply: str | None = None
     program: Mapping[str, Any] = field(default_factory=dict)  # Some fields of a `Program`.
 
     @property

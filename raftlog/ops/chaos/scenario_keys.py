@@ -107,6 +107,7 @@ FILE_KEYS: Final[Mapping[str, Key]] = {
     "steps": Key(TABLES, "The steps of one round. A scenario has either `steps` or `parts`."),
     "parts": Key(TABLES, "Several lists of steps, each repaired and measured separately."),
     "settings": Key(TABLE, "Settings of all nodes."),
+    "apply": Key(STRING, "A file of `raftlog apply` for the cluster, unless `--apply` is given."),
     "program": Key(TABLE, "[Your own program](#your-own-program), and where its records are."),
     "tuned": Key(
         SWITCH,

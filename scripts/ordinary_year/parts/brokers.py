@@ -168,7 +168,7 @@ def certificates_and_passwords_are_renewed(world: World) -> None:
     world.settle()
 
     password = secrets.token_hex()
-    cluster.run("raftlog users set app", stdin=password)
+    cluster.run("raftlog users set app --yes", stdin=password)
     refused = cluster.attempt("raftlog topics list --client-config", cluster.app_config)
     assert "credentials" in refused.stderr, f"the old password is not refused: {refused.stderr}"
     edit_properties(cluster.app_config, {"sasl.password": password})

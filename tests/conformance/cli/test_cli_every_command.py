@@ -91,6 +91,7 @@ CALLS = {
     "configs get": Call("topic orders", text="2000000"),
     "configs unset": Call("topic orders max.message.bytes"),
     "configs list": Call("topic", text="orders"),
+    "apply": Call("--export", text="orders = {"),
     "users set": Call("anna --out anna.properties"),
     "users list": Call(text="anna"),
     "users delete": Call("anna --yes"),

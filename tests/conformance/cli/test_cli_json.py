@@ -22,6 +22,7 @@ CONTRACT: dict[str, tuple[str, set[str]]] = {
         {"sent", "acknowledged", "failed", "seconds", "error"},
     ),
     "consume": ("consume {t} -n 1", {"topic", "partition", "offset", "timestamp", "key", "value"}),
+    "apply": ("apply --export", {"file"}),
     "offsets": ("offsets {t}", {"offsets", "failed"}),
     "quorum init": (
         "quorum init --node-id 1 --voters 1@127.0.0.1:1 --dir {f}",

@@ -312,7 +312,7 @@ def test_a_secure_cluster(tmp_path: Path) -> None:
         )
         check_console(admin, password=read_properties(security / "passwords.properties")["app"])
         check_tokens(admin, tmp_path / "token.properties")
-        cli(admin, "users", "set", "anna", stdin="another password\n")
+        cli(admin, "users", "set", "anna", "--yes", stdin="another password\n")
         assert "the login as 'anna' failed" in cli(anna, "topics", "list", status=1)
         check_that_strangers_are_refused(ready)
         app = f"{settings['sasl.username']}:{settings['sasl.password']}"

@@ -96,7 +96,7 @@ def test_the_login_of_the_console_is_changed_only_with_its_file(
         page = browser.post("/access/users/boss", data=fields).text
         assert "nothing was changed: the console logs in as boss" in page
     (command,) = re.findall(r"<code>raftlog (users set .*?)</code>", page)
-    run_here(*shlex.split(html.unescape(command)))
+    run_here(*shlex.split(html.unescape(command)), "--yes")
     catch_up(cluster)
     assert "was created" in browser.post("/create-topic", data={"name": "after"}).text
 

@@ -41,6 +41,7 @@ from raftlog.ops.local.files.node_files import AUTHORITY_FILE
 from .client_files import FileLogin, client_file_text, is_for_librdkafka
 from .protection import trusting
 
+PASSWORD_BYTES: Final = 24
 OTHER_FORMATS: Final = (".json", ".yaml", ".yml", ".toml", ".xml", ".env")
 
 
@@ -53,10 +54,10 @@ def set_random_password(
     """
     _check_target(path)
     _keep_own_login(session, path, user)
-    login = FileLogin(user, secrets.token_urlsafe(24), mechanism)
+    login = FileLogin(user, secrets.token_urlsafe(PASSWORD_BYTES), mechanism)
     with Brokers(session) as brokers:
         brokers.retry(brokers.node_ids)  # Leave no file behind if the cluster can't be reached.
-        draft = _write_draft(path, client_file_text(path, _connection(session, path), login))
+        draft = _write_draft(path, login_text(session, path, login))
         try:
             connect(UserAdmin, brokers).set_password(
                 user,
@@ -103,6 +104,11 @@ def create_token(
             raise
     _publish(draft, path)
     return token
+
+
+def login_text(session: Session, path: Path, login: FileLogin) -> str:
+    """Return the caller's own client settings with another login, in the form for `path`."""
+    return client_file_text(path, _connection(session, path), login)
 
 
 def is_own_file(session: Session, path: Path) -> bool:
@@ -154,7 +160,9 @@ def _publish(draft: Path, path: Path) -> None:
 
 def _connection(session: Session, path: Path) -> dict[str, str]:
     """Return the caller's settings without its login, in the form for `path`."""
-    own = {} if session.config is None else read_client_properties(session.config)
+    own = session.inline_config or {}
+    if session.config is not None:
+        own = read_client_properties(session.config)
     trust = _trust_of_librdkafka(own, path) if is_for_librdkafka(path) else _trust_of_java(own)
     return {
         "bootstrap.servers": servers_text(session.servers),

@@ -26,6 +26,7 @@ from raftlog.base.system.file_identity import FileIdentity
 from raftlog.base.system.permissions import is_root, owner_name
 from raftlog.base.text.shell import shell_command
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
+from raftlog.clients.connection.session import Session
 from raftlog.node.server.supervised import node_command
 from raftlog.ops.local.files.archive_options import of_store
 from raftlog.ops.local.files.durability import SHARED_DISK, shared_disk
@@ -178,11 +179,17 @@ def _node_process(options: UpOptions, number: int, files: ClusterFiles) -> NodeP
 
 
 def run_cluster(
-    cluster: OpenCluster, observer: Observer, stop: Stop, *, compiles: bool = False
+    cluster: OpenCluster,
+    observer: Observer,
+    stop: Stop,
+    *,
+    compiles: bool = False,
+    prepare: Callable[[Session], object] | None = None,
 ) -> None:
     """Run the nodes until `stop.request()`, and restart those that crash, without a limit.
 
-    With `compiles`, also build the compiled modules for their next start.
+    With `compiles`, also build the compiled modules for their next start. `prepare` gets the
+    administrator's session when all nodes serve, before jobs start and the cluster counts as ready.
 
     Raises ClientError if a node fails before the cluster is ready, because a restart would not
     help, or if the directory is deleted or replaced. No node is left running.
@@ -218,7 +225,7 @@ def run_cluster(
             faulthandler.enable()  # The journal then shows where this process hung.
         supervisor.start()
         watch.start()
-        _supervise(cluster, watch, side_services, observer, stop)
+        _supervise(cluster, watch, side_services, observer, stop, prepare)
         observer.event("stopping", "stopping")
     finally:
         service_manager.notify_stopping()
@@ -236,7 +243,12 @@ def run_cluster(
 
 
 def _supervise(
-    cluster: OpenCluster, watch: Watch, side_services: SideServices, observer: Observer, stop: Stop
+    cluster: OpenCluster,
+    watch: Watch,
+    side_services: SideServices,
+    observer: Observer,
+    stop: Stop,
+    prepare: Callable[[Session], object] | None,
 ) -> None:
     """Poll the nodes until a stop is requested."""
     idle_s = min(IDLE_TICK_S, cluster.supervisor.silence_s_max / TICKS_PER_WATCHDOG)
@@ -269,8 +281,10 @@ def _supervise(
             observer.event("archive", f"warning: {archive_warning}")
         if is_complete and not is_ready:
             is_ready = True
-            mark_ready(cluster.options.directory)
             servers = ",".join(node.address for node in cluster.supervisor.nodes)
+            if prepare is not None:
+                prepare(Session(servers, config=watch.config))
+            mark_ready(cluster.options.directory)
             services = side_services.start(servers, watch.config)
             if service_manager.is_listening():
                 services = without_keys(services, cluster.options.directory)

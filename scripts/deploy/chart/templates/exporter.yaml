@@ -37,7 +37,7 @@ spec:
               cd /etc/raftlog
               export RAFTLOG_CLIENT_CONFIG=admin.properties
               password=$(od -An -N24 -tx1 /dev/urandom | tr -d ' \n')
-              until echo "$password" | raftlog users set {{ $name }}; do sleep 5; done
+              until echo "$password" | raftlog users set {{ $name }} --yes; do sleep 5; done
               {{- /* There, an ACL for all topics would close them to all other users. */}}
               {{- if ne (index .Values.settings "allow.everyone.if.no.acl.found" | toString | lower) "true" }}
               raftlog acls allow {{ $name }} describe describe-configs --cluster --topic '*' --group '*'

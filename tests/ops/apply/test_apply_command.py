@@ -1,0 +1,312 @@
+"""`raftlog apply`: its questions, refusals and passwords, and the tools that take its file."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftlog import Admin, ClientError, InvalidArgument
+from raftlog.base.text.properties import parse_conf
+from raftlog.clients.admin import users
+from raftlog.clients.connection.errors import NoAnswer
+from raftlog.ops.apply.definition import Definition, Topic
+from raftlog.ops.apply.diff import ClusterState, compare
+from raftlog.ops.apply.file_parser import parse_file
+from raftlog.ops.apply.steps import CreateTopic, changes_of
+from raftlog.ops.chaos.options import make_options
+from raftlog.ops.chaos.run import ChaosRun
+from raftlog.testing import Cluster
+from tests.clients.admin.test_access import SETTINGS, log_in
+from tests.in_process import run_here
+from tests.manual_pages import ROOT, blocks, typed_lines
+
+FILE = Path("cluster.toml")
+GUIDES = ROOT / "raftlog/docs/operating"
+
+
+def example_of(page: str) -> str:
+    return blocks((GUIDES / page).read_text(encoding="utf-8"))[0][1]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(1, SETTINGS) as started:
+        yield started
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "home"))
+
+
+@pytest.fixture
+def admin(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Admin]:
+    cluster.reset()
+    monkeypatch.setenv("KAFKA_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+    monkeypatch.setenv("RAFTLOG_CLIENT_CONFIG", str(tmp_path / "root.properties"))
+    with log_in(cluster, tmp_path, "root", "pw", "PLAIN") as opened:
+        for user in opened.list_users():
+            opened.delete_user(user.name)
+        yield opened
+
+
+def apply(text: str, *options: str, status: int = 0) -> str:
+    FILE.write_text(text, encoding="utf-8")
+    return "".join(run_here("apply", str(FILE), *options, status=status))
+
+
+def test_the_guide_is_applied_once_and_drift_has_its_status(admin: Admin) -> None:
+    text = example_of("apply.md")
+    assert "+ topic orders: partitions=6, retention.ms=30d" in apply(text, "--check", status=5)
+    assert admin.list_topics() == []
+    assert "billing logs in with" in apply(text)
+    assert "is as cluster.toml says" in apply(text)
+    assert parse_file(run_here("apply", "--export")[0], "").definition == (
+        parse_file(text, "").definition
+    )
+
+    admin.alter_configs("topic", "invoices", configs={"segment.bytes": "1GiB"})
+    found = json.loads(run_here("apply", str(FILE), "--check", "--json", status=5)[0])
+    removal = {"action": "remove", "subject": "topic invoices", "text": "segment.bytes=1GiB"}
+    assert found["changes"] == [removal]
+    assert "- topic invoices: segment.bytes=1GiB" in apply(text)
+    apply(text, "--check")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "reason"),
+    [
+        ('retention.ms = "30d"', 'retention.ms = "1h"', "orders: up to 1 record"),
+        (
+            'partitions = 1, cleanup.policy = "compact"',
+            'partitions = 2, cleanup.policy = "compact"',
+            "More partitions move keys",
+        ),
+        ('allow.write = { topic = "orders" }', "", "removes 1 right of shop"),
+        ("quotas     ", 'deny.all = { topic = "invoicse" }\nquotas', "close to invoices"),
+    ],
+)
+def test_a_risk_needs_consent(admin: Admin, old: str, new: str, reason: str) -> None:
+    text = example_of("apply.md")
+    apply(text)
+    for topic in ("orders", "ref.prices"):
+        run_here("produce", topic, "--key", "k", stdin="v\n")
+    before = admin.export()
+    risky = text.replace(old, new) + "[topics.later]"
+    assert reason in apply(risky, status=2)
+    with pytest.raises(ClientError, match="force=True"):
+        admin.apply(FILE)
+    assert admin.export() == before
+    apply(risky, "--yes")
+    apply(risky, "--check")
+
+
+def test_a_refusal_comes_before_the_first_change(admin: Admin) -> None:
+    admin.create_topic("old", partitions=2)
+    before = admin.export()
+    text = "[topics.fine]\n[topics.old]\npartitions = 1\n[topics.new]\ncleanup.policy = 'x'\n"
+    printed = apply(text + "[users.'Group:a']\nallow.read = { topic = 'old' }", "--yes", status=1)
+    assert "line 3: topic old has 2 partitions, not 1" in printed
+    assert "line 5: topic new: Invalid value x" in printed
+    assert "line 6: no login can match 'Group:a'" in printed
+    assert admin.export() == before
+
+
+def test_nobody_locks_themselves_out_and_readers_can_compare(admin: Admin) -> None:
+    auditor = "[users.ci]\nallow.describe = { cluster = true }\n"
+    auditor += "allow.describe-configs = { cluster = true, topic = '*' }\n"
+    chief = "[users.chief]\nallow.all = { cluster = true }\n"
+    apply(auditor + chief, "--logins", "logins")
+    as_chief = ("--client-config", "logins/chief.properties", "--yes")
+    for text in ("[users.chief]", "[users.'*']\ndeny.alter = { cluster = true }"):
+        assert "would lose the right" in apply(text, *as_chief, status=1)
+    apply(
+        "[users.chief]\nallow.alter = { cluster = true }\nallow.describe-configs.cluster = true",
+        *as_chief,
+    )
+
+    as_reader = ("--client-config", "logins/ci.conf", "--check")
+    apply(auditor, *as_reader)
+    assert "1 difference" in apply(auditor + "[topics.a]", *as_reader, status=5)
+
+
+def test_a_password_is_on_disk_first_and_is_used_again(
+    admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: Any) -> None:
+        raise NoAnswer("no answer")
+
+    config = Path("logins/a.properties")
+    with monkeypatch.context() as patch:
+        patch.setattr(users, "_alter", fail)
+        assert "apply the file again" in apply("[users.a]", "--logins", "logins", status=3)
+    written = config.read_text(encoding="utf-8")
+    assert os.name == "nt" or config.stat().st_mode & 0o777 == 0o600
+    subprocess.run(["git", "init", "-q"], check=True)
+    status = subprocess.check_output(["git", "status", "-suall", "logins"], text=True)
+    assert status == "?? logins/.gitignore\n"
+
+    apply("[users.a]", "--logins", "logins")
+    assert config.read_text(encoding="utf-8") == written
+    run_here("topics", "list", "--client-config", str(config))
+
+    # The password of a deleted user never comes back.
+    admin.delete_user("a")
+    assert "delete it" in apply("[users.a]", "--logins", "logins", status=1)
+    config.unlink()
+    config.with_suffix(".conf").unlink()
+    apply("[users.a]", "--logins", "logins")
+    assert config.read_text(encoding="utf-8") != written
+
+
+def test_users_set_asks_before_it_replaces_a_password(admin: Admin) -> None:
+    run_here("users", "set", "a", "--out", "a.conf")
+    for options in ((), ("--out", "a.conf")):
+        errors = run_here("users", "set", "a", *options, stdin="" if options else "y\n", status=2)[
+            1
+        ]
+        assert "will fail at their next connection" in errors
+    run_here("users", "set", "a", "--mechanism", "SCRAM-SHA-256", stdin="other\n")
+    run_here("topics", "list", "--client-config", "a.conf")
+    run_here("users", "set", "a", "--yes", stdin="new\n")
+    run_here("topics", "list", "--client-config", "a.conf", status=1)
+
+
+class Billing:
+    """A transactional service with the clients' default settings."""
+
+    def __init__(self, config: str, errors: list[object]) -> None:
+        from confluent_kafka import Consumer, Producer
+
+        login = parse_conf(Path(config).read_text(encoding="utf-8")) | {"error_cb": errors.append}
+        reading = {"group.id": "billing", "auto.offset.reset": "earliest"}
+        self.consumer = Consumer(login | reading | {"enable.auto.commit": False})
+        self.consumer.subscribe(["orders"])
+        self.producer = Producer(login | {"transactional.id": "billing-1"})
+        self.producer.init_transactions(60)
+
+    def bill_one(self) -> None:
+        order = self.consumer.poll(60)
+        assert order is not None
+        assert order.error() is None
+        self.producer.begin_transaction()
+        self.producer.produce("invoices", order.value())
+        self.producer.send_offsets_to_transaction(
+            self.consumer.position(self.consumer.assignment()),
+            self.consumer.consumer_group_metadata(),
+        )
+        self.producer.commit_transaction(60)
+
+    def close(self) -> None:
+        self.consumer.close()
+        self.producer.close()
+
+
+def test_the_recipe_rotates_a_password_under_a_running_service(
+    cluster: Cluster, admin: Admin
+) -> None:
+    page = (GUIDES / "rotate-a-password.md").read_text(encoding="utf-8")
+    create, delete = (shlex.split(line)[1:] for line in typed_lines(page))
+    old, new = example_of("rotate-a-password.md").split("\n\n")
+    topics = "[topics]\norders = { partitions = 1 }\ninvoices = { partitions = 1 }\n"
+    apply(topics + old, "--logins", "logins")
+    errors: list[object] = []
+    numbers = iter(range(5))
+
+    def bill(service: Billing) -> None:
+        run_here("produce", "orders", stdin=f"{next(numbers)}\n")
+        service.bill_one()
+
+    first = Billing("logins/billing.conf", errors)
+    bill(first)
+    FILE.write_text(f"{topics}{old}\n{new}", encoding="utf-8")
+    run_here(*create)
+    bill(first)
+    run_here("topics", "list", "--client-config", "logins/billing.conf")  # A new connection.
+    first.close()
+    second = Billing("logins/billing-2.conf", errors)
+    bill(second)
+    FILE.write_text(topics + new, encoding="utf-8")
+    run_here(*delete)
+    bill(second)
+    run_here("apply", str(FILE), "--check")
+    bill(second)
+    second.close()
+
+    assert errors == []
+    assert [each.value for each in cluster.records("invoices", count=5)] == [
+        b"%d" % number for number in range(5)
+    ]
+    run_here("topics", "list", "--client-config", "logins/billing.conf", status=1)
+
+
+def test_replicas_are_reduced_only_on_a_local_cluster() -> None:
+    file = parse_file("[topics.a]\nreplication-factor = 3", "c.toml")
+    for count, factor in ((1, 1), (5, 3), (None, 3)):
+        diff = compare(file, ClusterState(definition=Definition(), local_broker_count=count))
+        assert diff.steps == [CreateTopic("a", Topic(None, factor, {}))]
+        assert bool(diff.notes) == (factor == 1)
+    present = Definition(topics={"a": Topic(1, 2, {})})
+    (refusal,) = compare(file, ClusterState(definition=present)).refusals
+    assert refusal.endswith("raftlog topics reassign a --replication-factor 3 --execute")
+
+
+def test_no_resource_opens_with_its_last_permission() -> None:
+    present = parse_file("[users.a]\nallow.read = { topic = 't' }", "").definition
+    state = ClusterState(definition=present, opens_without_acls=True)
+    steps = compare(parse_file("[users.a]", ""), state).steps
+    assert [str(change) for step in steps for change in changes_of(step)] == [
+        "+ user Deleted:a: deny all on topic t",
+        "- user a: allow read on topic t",
+    ]
+
+
+def test_the_kit_applies_the_file_and_what_the_cluster_stores_is_no_drift() -> None:
+    FILE.write_text(example_of("apply.md") + "[topics.two]\nreplication-factor = 2")
+    with Cluster(3, apply=FILE) as kit, Admin(kit.bootstrap_servers) as admin:
+        assert "CreateTopics" not in kit.last_requests()
+        snapshot = kit.snapshot("invoices")
+        admin.delete_topic("orders")
+        kit.reset()
+        assert len(kit.in_sync_replicas("orders", 5)) == 3
+        assert "min.insync.replicas" in kit.run(lambda: kit.newest_image().topic_configs("two"))
+        throttle = {"leader.replication.throttled.replicas": "*"}
+        admin.alter_configs("topic", "orders", configs=throttle)
+        result = admin.apply(FILE)
+        assert not result.differs
+        assert [note.partition(",")[0] for note in result.notes] == [
+            "skipped 6 rights",
+            "skipped the passwords of 2 users",
+        ]
+        assert "two = { partitions = 1, replication-factor = 2 }" in admin.export()
+    with Cluster.restore(snapshot, 1, apply=FILE) as restored:
+        assert restored.in_sync_replicas("two") == (1,)
+
+
+def test_a_chaos_run_gives_the_topics_of_a_program_the_configs_of_the_file() -> None:
+    FILE.write_text(example_of("apply.md").replace("partitions = 6", "partitions = 2"))
+    scenario = "title = 't'\nwrites_resume_within_s = 9\napply = 'cluster.toml'\n"
+    Path("s.toml").write_text(scenario + "[[steps]]\ndo = 'kill'\nnodes = 'leader'")
+    program = {"input": "orders", "output": "other"}
+    options = make_options("s.toml", program=program, keep=Path("run"))
+    with Cluster(1) as kit, Admin(kit.bootstrap_servers) as admin:
+        ChaosRun(options)._create_topics(kit.bootstrap_servers)
+        counts = {each.name: each.partition_count for each in admin.list_topics()}
+        assert counts == {"chaos": 6, "invoices": 2, "orders": 6, "other": 6, "ref.prices": 1}
+        assert admin.describe_topic("orders").retention_ms == 30 * 86_400_000
+    with pytest.raises(InvalidArgument, match="raftlog apply"):
+        make_options(bootstrap="127.0.0.1:1", apply=FILE)
+
+
+def test_up_checks_the_file_before_it_creates_a_cluster() -> None:
+    FILE.write_text("[topics.a]\npartitons = 1")
+    assert "line 2" in run_here("up", "--dir", "data", "--apply", str(FILE), status=2)[1]
+    assert not Path("data").exists()
