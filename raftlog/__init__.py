@@ -10,7 +10,7 @@ list uses no clock, socket, file or task. docs/internals/architecture.md follows
 through Raft and replication. The commands are in cli/, beside this package.
 
     testing/      a whole cluster inside a test: pytest fixtures, virtual time, simulated faults
-    ops/          runs, watches and repairs clusters: up, doctor, console, chaos, restore
+    ops/          runs, watches and repairs clusters: up, apply, doctor, console, chaos, restore
     pipelines/    moves and processes records: jobs, tables, workers
     clients/      clients of any Kafka cluster: admin operations, records, schemas
     node/         the broker, the controller and the Raft quorum; it imports only base/

@@ -36,7 +36,7 @@ SUBJECTS: Final = {
     "QuorumAdmin": "quorum",
     "HistoryAdmin": "history",
     "Connected": "connections",
-    "Admin": "health and jobs",
+    "Admin": "apply, health and jobs",
 }
 
 

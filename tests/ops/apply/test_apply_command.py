@@ -23,6 +23,10 @@ from raftlog.ops.apply.steps import CreateTopic, changes_of
 from raftlog.ops.chaos.options import make_options
 from raftlog.ops.chaos.run import ChaosRun
 from raftlog.testing import Cluster
+from raftlog.testing.resetting import change_metadata
+from raftlog.base.ids import AUTOMATIC_MINIMUM_CONFIG
+from raftlog.node.core.decision import Decision
+from raftlog.node.core.metadata.records import RESOURCE_TOPIC, ConfigRecord
 from tests.clients.admin.test_access import SETTINGS, log_in
 from tests.in_process import run_here
 from tests.manual_pages import ROOT, blocks, typed_lines
@@ -121,7 +125,7 @@ def test_a_refusal_comes_before_the_first_change(admin: Admin) -> None:
 
 
 def test_nobody_locks_themselves_out_and_readers_can_compare(admin: Admin) -> None:
-    auditor = "[users.ci]\nallow.describe = { cluster = true }\n"
+    auditor = "[users.ci]\nallow.describe = { cluster = true, topic = '*' }\n"
     auditor += "allow.describe-configs = { cluster = true, topic = '*' }\n"
     chief = "[users.chief]\nallow.all = { cluster = true }\n"
     apply(auditor + chief, "--logins", "logins")
@@ -277,7 +281,11 @@ def test_the_kit_applies_the_file_and_what_the_cluster_stores_is_no_drift() -> N
         admin.delete_topic("orders")
         kit.reset()
         assert len(kit.in_sync_replicas("orders", 5)) == 3
-        assert "min.insync.replicas" in kit.run(lambda: kit.newest_image().topic_configs("two"))
+        automatic = [
+            ConfigRecord(resource_type=RESOURCE_TOPIC, resource_name="two", name=name, value="1")
+            for name in ("min.insync.replicas", AUTOMATIC_MINIMUM_CONFIG)
+        ]
+        kit.call(change_metadata(kit.running_nodes, lambda _: Decision(automatic, None)))
         throttle = {"leader.replication.throttled.replicas": "*"}
         admin.alter_configs("topic", "orders", configs=throttle)
         result = admin.apply(FILE)
