@@ -36,10 +36,14 @@ def test_a_cluster_in_the_background(tmp_path: Path) -> None:
         f"`raftlog up` is not running in {directory}\n",
     )
     up = ("up", "--detach", "--nodes", 1, "--dir", directory, "--base-port", free_ports(3)[0])
-    code, shown, errors = run(*up)
+    file = tmp_path / "cluster.toml"
+    file.write_text("[topics.orders]\nreplication-factor = 3\n[users.shop]", encoding="utf-8")
+    code, shown, errors = run(*up, "--apply", file)
     try:
         assert (code, errors) == (0, "")
         assert "1 node ready" in shown
+        assert "cluster.toml: 1 change\n" in shown
+        assert "skipped the passwords of 1 user" in shown
         code, found = status(directory)
         assert (code, found["state"], [node["state"] for node in found["nodes"]]) == (
             0,

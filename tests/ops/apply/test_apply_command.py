@@ -13,20 +13,21 @@ from typing import Any
 import pytest
 
 from raftlog import Admin, ClientError, InvalidArgument
+from raftlog.base.ids import AUTOMATIC_MINIMUM_CONFIG
 from raftlog.base.text.properties import parse_conf
 from raftlog.clients.admin import users
 from raftlog.clients.connection.errors import NoAnswer
+from raftlog.node.core.decision import Decision
+from raftlog.node.core.metadata.records import RESOURCE_TOPIC, ConfigRecord
 from raftlog.ops.apply.definition import Definition, Topic
 from raftlog.ops.apply.diff import ClusterState, compare
 from raftlog.ops.apply.file_parser import parse_file
 from raftlog.ops.apply.steps import CreateTopic, changes_of
 from raftlog.ops.chaos.options import make_options
 from raftlog.ops.chaos.run import ChaosRun
+from raftlog.pipelines.job_state.owners import Pipeline, Role
 from raftlog.testing import Cluster
 from raftlog.testing.resetting import change_metadata
-from raftlog.base.ids import AUTOMATIC_MINIMUM_CONFIG
-from raftlog.node.core.decision import Decision
-from raftlog.node.core.metadata.records import RESOURCE_TOPIC, ConfigRecord
 from tests.clients.admin.test_access import SETTINGS, log_in
 from tests.in_process import run_here
 from tests.manual_pages import ROOT, blocks, typed_lines
@@ -111,6 +112,15 @@ def test_a_risk_needs_consent(admin: Admin, old: str, new: str, reason: str) -> 
     assert admin.export() == before
     apply(risky, "--yes")
     apply(risky, "--check")
+
+
+def test_the_topic_of_a_job_keeps_its_configs_without_consent(
+    admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admin.create_topic("totals", configs={"cleanup.policy": "compact"})
+    monkeypatch.setattr(Pipeline, "topics", {"totals": Role("sql", job="sums")})
+    assert "job sums writes topic totals" in apply("[topics.totals]", status=2)
+    apply("[topics.totals]\ncleanup.policy = 'compact'\nsegment.bytes = '1GiB'")
 
 
 def test_a_refusal_comes_before_the_first_change(admin: Admin) -> None:

@@ -78,7 +78,7 @@ def test_all_mistakes_are_named_but_no_password() -> None:
 
 def test_strings_and_comments_do_not_mislead_the_lines() -> None:
     text = 'a = """\n[x]\n\\""" = ""\n"""" # [y]\n'
-    text += 'b = \'\'\'\nc = 1\'\'\'\n"d.\\u0065" . f = [1.5, # ]\n2]'
+    text += "b = '''\nc = 1'''\n\"d.\\u0065\" . f = [1.5, # ]\n2]"
     assert lines_of_keys(text) == {
         ("a",): 1,
         ("b",): 5,
