@@ -107,7 +107,7 @@ MEANT: Final = {
     "brokers": "cluster brokers",
     "consumer-groups": "groups",
     "health": "doctor",
-    "diff": "apply --check",
+    "diff": "apply",
 }
 LIKENESS_MIN: Final = 0.7  # With typer's 0.6, unrelated commands are suggested.
 

@@ -60,7 +60,7 @@ def test_a_cluster_in_the_background(tmp_path: Path) -> None:
         assert run("down", "--dir", directory)[:2] == (0, f"stopped the cluster in {directory}\n")
     node = {**found["nodes"][0], "state": "stopped", "condition": "stopped", "quorum": "-"}
     assert node["code"] in ("source", "partly compiled", "compiled")
-    node["code"] = None
+    node |= {"code": None, "leads": 0, "in_sync": 0}
     ended = {
         "state": "stopped",
         "condition": "stopped",
