@@ -84,6 +84,8 @@ def parse_file(text: str, name: str) -> ClusterFile:
         lines = lines_of_keys(text)
     except (ValueError, RecursionError) as error:
         raise InvalidArgument(f"{name} is not valid TOML: {error}") from None
+    if not tables:  # A failed export leaves such a file, and no cluster would differ from it.
+        raise InvalidArgument(f"{name} is empty; `raftlog docs apply` has an example")
     return _Parser(name, lines).parse(tables)
 
 

@@ -34,6 +34,7 @@ def file_text(definition: Definition) -> str:
         if quotas:
             lines = (_quota_line(key_text(name), quotas[name]) for name in sorted(quotas))
             sections.append([header, *lines])
+    sections = sections or [["[topics]"]]
     return "\n".join("".join(f"{line}\n" for line in section) for section in sections)
 
 

@@ -56,6 +56,7 @@ def example_of(page: str) -> str:
         ("[users.a]\nquotas.producer_rate = 1", "did you mean 'producer_byte_rate'?"),
         ("[users.a]\nquotas.request_percentage = 'x'", "is not a number"),
         ("[ips.'10.0.0.1']\nproducer_byte_rate = 1", "line 2: unknown key"),
+        ("# nothing", "c.toml is empty"),
         ("[topics]\na = {", "is not valid TOML"),
     ],
 )
