@@ -119,7 +119,7 @@ def _read_topics(
     """
     moving = {key.topic for key in count_added(brokers, found.values())}
     topics = {}
-    types = {}
+    types: dict[str, str] = {}
     for names in batched(found, TOPICS_PER_REQUEST_MAX, strict=False):
         resources = [Resource(TOPIC, name) for name in names]
         for resource, configs in describe_several(brokers, resources, with_synonyms=False).items():
