@@ -7,8 +7,6 @@ import struct
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from hypothesis import given
-from hypothesis import strategies as st
 
 from raftlog.base.errors import InvalidProducerEpoch, NotEnoughReplicas, OutOfOrderSequenceNumber
 from raftlog.base.protocol.batches import BatchHeader, Record, encode_batch, parse_header
