@@ -296,6 +296,29 @@ def test_an_append_returns_the_log_start_offset() -> None:
         assert append(log, records).log_start_offset == 2
 
 
+def test_a_producer_that_begins_its_sequences_again_is_refused() -> None:
+    """franz-go does that after `PurgeTopicsFromClient`, and a back-fill has old timestamps."""
+    log = new_log(MemoryFiles())
+    for sequence in range(20):
+        append(log, idempotent(sequence))
+    for count in (1, 3):
+        with pytest.raises(OutOfOrderSequenceNumber):
+            append(log, idempotent(0, count=count, timestamp_ms=T0 - 1))
+
+
+def test_the_last_batches_of_a_vanished_leader_can_be_retried_late() -> None:
+    leader = new_log(MemoryFiles())
+    for sequence in range(40):
+        append(leader, idempotent(sequence), epoch=1 + sequence // 20)
+    successor = new_log(MemoryFiles())
+    successor.append_as_follower(read_all(leader), verified_offset=40)
+    for sequence in range(40, 60):
+        append(successor, idempotent(sequence), epoch=3)
+    for sequence in (*range(15, 20), *range(35, 40)):
+        retried = append(successor, idempotent(sequence), epoch=3)
+        assert (retried.duplicate, retried.first_offset) == (True, sequence)
+
+
 def test_producers_survive_failover_and_restart(tmp_path: Path) -> None:
     files = OsFiles()
     leader = new_log(files, str(tmp_path / "leader-0"))

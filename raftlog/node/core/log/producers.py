@@ -28,7 +28,14 @@ from raftlog.base.errors import (
     OutOfOrderSequenceNumber,
     TransactionCoordinatorFenced,
 )
-from raftlog.base.ids import NO_TIMESTAMP, Offset, ProducerEpoch, ProducerId
+from raftlog.base.ids import (
+    NO_LEADER_EPOCH,
+    NO_TIMESTAMP,
+    LeaderEpoch,
+    Offset,
+    ProducerEpoch,
+    ProducerId,
+)
 from raftlog.base.protocol.batches import (
     CONTROL,
     NO_PRODUCER_EPOCH,
@@ -49,8 +56,8 @@ from raftlog.node.core.log.unknown_producers import UnknownProducers
 
 # A producer has at most 5 requests in flight. If all are truncated, the batch before must be known.
 BATCHES_KEPT: Final = 6
+FORMER_BATCHES_MAX: Final = 2 * BATCHES_KEPT  # The last batches under two former leaders.
 NO_COORDINATOR_EPOCH: Final = -1
-UNKNOWN_OFFSET: Final = -1
 # Transactional batches that a truncation can undo without reading the log.
 CHANGES_MAX: Final = 1000
 PRODUCER_EPOCH_MAX: Final = 2**15 - 1
@@ -100,12 +107,14 @@ class ProducerState:
     seen_ms: int = 0  # When it last appended, monotonic. A batch's own timestamp may be anything.
     whole: bool = True  # True if `batches` has all batches that this producer ever appended here.
     marker_offset: Offset = -1  # Its last transaction marker. Snapshots do not have this.
-    # The log has every sequence of this epoch from this one on. Snapshots have only `batches`.
-    gapless_sequence: int = SEQUENCE_END
+    # The leader epoch of its last batch, and what `batches` had when earlier leader epochs ended.
+    # Snapshots have neither.
+    leader_epoch: LeaderEpoch = NO_LEADER_EPOCH
+    former_batches: tuple[AppendedBatch, ...] = ()
 
     def copy(self) -> ProducerState:
         state = self.epoch, self.coordinator_epoch, self.last_timestamp_ms, self.transaction_start
-        rest = self.seen_ms, self.whole, self.marker_offset, self.gapless_sequence
+        rest = self.seen_ms, self.whole, self.marker_offset, self.leader_epoch, self.former_batches
         return ProducerState(*state, self.batches.copy(), *rest)
 
     @property
@@ -121,30 +130,24 @@ class ProducerState:
         for batch in self.batches:
             if batch.first_sequence == first and batch.last_sequence == last:
                 return batch
-        return self._find_forgotten(header)
+        for batch in self.former_batches:
+            is_same = batch.first_sequence == first and batch.last_sequence == last
+            # Later records may use an old sequence again. LogAppendTime stores a later timestamp.
+            if is_same and header.max_timestamp_ms <= batch.max_timestamp_ms:
+                return batch
+        return None
 
-    def _find_forgotten(self, header: BatchHeader) -> AppendedBatch | None:
-        """Recognize the retry of a batch that precedes `batches`. Its offset is unknown.
+    def change_leader(self, leader_epoch: LeaderEpoch) -> None:
+        """Keep the last batches under the former leader, which may not have answered them.
 
         If a leader vanishes, Java's producer sends further batches to the new one at once, and
-        retries the unanswered batch only after its request timeout. It would retry a refusal until
-        its delivery timeout, and write nothing else to the partition meanwhile.
+        retries the unanswered batches only after its request timeout. It would retry a refusal
+        until its delivery timeout, and write nothing else to the partition meanwhile.
         """
-        if not self.batches:
-            return None
-        oldest = self.batches[0]
-        first = header.base_sequence
-        last = header.last_sequence
-        is_stored = self.gapless_sequence <= first <= last < oldest.first_sequence
-        # Otherwise it is a later batch, whose sequence has wrapped around or was used again.
-        is_earlier = (
-            oldest.first_sequence - first < SEQUENCE_END // 2
-            and header.max_timestamp_ms <= oldest.max_timestamp_ms
-        )
-        if not (is_stored and is_earlier):
-            return None
-        # The answer waits until `last_offset` is committed.
-        return AppendedBatch(first, last, UNKNOWN_OFFSET, oldest.first_offset - 1, NO_TIMESTAMP)
+        self.leader_epoch = leader_epoch
+        if self.batches:
+            earlier = _before(self.former_batches, self.batches[0].first_offset)
+            self.former_batches = (*earlier, *self.batches)[-FORMER_BATCHES_MAX:]
 
 
 class StoredAge(NamedTuple):
@@ -472,6 +475,7 @@ class ProducerStates:
         base_offset: Offset,
         now_ms: int,
         marker: EndMarker | None = None,
+        leader_epoch: LeaderEpoch = NO_LEADER_EPOCH,
     ) -> AbortedTransaction | None:
         """Remember a batch that was appended at `base_offset`.
 
@@ -502,15 +506,16 @@ class ProducerStates:
         if state.epoch != epoch:
             state.epoch = epoch
             state.batches.clear()
+            state.former_batches = ()
             state.whole = False
         state.seen_ms = now_ms
         state.last_timestamp_ms = max_timestamp_ms
         if marker is not None:
             return self._end(producer_id, state, marker, base_offset)
 
+        if state.leader_epoch != leader_epoch:
+            state.change_leader(leader_epoch)
         batches = state.batches
-        if not batches or batches[-1][1] + 1 != first:
-            state.gapless_sequence = first
         if len(batches) == BATCHES_KEPT:
             del batches[0]
             state.whole = False
@@ -581,13 +586,14 @@ class ProducerStates:
             return False
         self._undo(self._restored(end_offset), end_offset)
         for producer_id, state in list(self._states.items()):
-            kept = [batch for batch in state.batches if batch.last_offset < end_offset]
+            kept = _before(state.batches, end_offset)
             if len(kept) == len(state.batches):
                 continue
             if not kept:
                 del self._states[producer_id]
                 continue
             state.batches = kept
+            state.former_batches = tuple(_before(state.former_batches, end_offset))
             state.last_timestamp_ms = kept[-1].max_timestamp_ms
         return True
 
@@ -755,8 +761,6 @@ class ProducerStates:
                     if last_sequence >= 0
                     else NO_SEQUENCE
                 )
-                if state.last_sequence + 1 != first_sequence or not state.batches:
-                    state.gapless_sequence = first_sequence
                 state.batches.append(
                     AppendedBatch(
                         first_sequence,
@@ -773,6 +777,10 @@ class ProducerStates:
         states.transactions = OpenTransactions(_starts(states._states))
         states._changes_start = end_offset
         return states
+
+
+def _before(batches: Iterable[AppendedBatch], end_offset: Offset) -> list[AppendedBatch]:
+    return [batch for batch in batches if batch.last_offset < end_offset]
 
 
 def _snapshot_entries(producer_id: ProducerId, state: ProducerState) -> Iterator[bytes]:

@@ -86,8 +86,7 @@ class UnverifiedBatch(RaftlogError):
 class Appended(NamedTuple):
     """The result of an append.
 
-    For a duplicate batch nothing was written, and the offsets are those of the original batch. If
-    that is forgotten, `first_offset` is -1, and `last_offset` is at least its last one.
+    For a duplicate batch nothing was written, and the offsets are those of the original batch.
     """
 
     first_offset: Offset
@@ -455,7 +454,11 @@ class LogAppends(LogState):
                 is_control = header[_ATTRIBUTES] & CONTROL
                 marker = end_marker(BatchHeader(*header), batch) if is_control else None
                 aborted = self.producers.update(
-                    header, base_offset=base_offset, now_ms=expiry_ms, marker=marker
+                    header,
+                    base_offset=base_offset,
+                    now_ms=expiry_ms,
+                    marker=marker,
+                    leader_epoch=leader_epoch,
                 )
                 if aborted is not None:
                     segments.add_aborted(aborted)

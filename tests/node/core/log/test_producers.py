@@ -162,40 +162,47 @@ def test_the_last_batches_are_recognized_as_duplicates() -> None:
         duplicate = states.check(header(sequence))
         assert duplicate is not None
         assert (duplicate.first_offset, duplicate.last_offset) == (100 + sequence, 100 + sequence)
-    assert states.check(header(1))[2:4] == (-1, 101)
+    with pytest.raises(OutOfOrderSequenceNumber):
+        states.check(header(1))
 
 
 @given(
-    st.lists(st.tuples(st.sampled_from([0, 0, 0, 0, 2]), st.integers(1, 3)), max_size=20), st.data()
+    st.lists(st.sampled_from([1, 1, 1, 2, 3, "election", "truncation"]), max_size=50),
+    st.sampled_from([0, SEQUENCE_MAX - 12]),
 )
-def test_only_stored_sequences_count_as_a_retry(steps, data) -> None:
-    """A follower takes gaps, and sequences wrap around."""
+def test_only_a_stored_batch_counts_as_a_retry(steps: list[int | str], start: int) -> None:
+    """A number is a batch of that many records. Other records may use its sequence again."""
     states = ProducerStates()
-    sequence = data.draw(st.sampled_from([0, 7, 2**31 - 12]))
-    stored = {}
-    for gap, count in [(0, 1), *steps]:
-        sequence = (sequence + gap) % 2**31
-        states.update(header(sequence, count=count), base_offset=len(stored), now_ms=0)
-        stored |= {(sequence + n) % 2**31: len(stored) + n for n in range(count)}
-        sequence += count
-    is_gapless = not any(gap for gap, _ in steps) and min(stored) == next(iter(stored))
-    for first in {(each + n) % 2**31 for each in stored for n in range(-9, 9)} | {0, 1}:
-        found = states.get(PRODUCER).find(header(first))
-        assert found is None or found.last_offset >= stored[first]
-        if (
-            is_gapless
-            and first in stored
-            and first < states.get(PRODUCER).batches[0].first_sequence
-        ):
-            assert found is not None
+    log: list[tuple[int, int]] = []  # The first and the last offset of each batch.
+    leader_epoch = 0
+    for step in steps:
+        end = log[-1][1] + 1 if log else 0
+        if isinstance(step, int):
+            batch = header((start + end) % 2**31, count=step)
+            states.update(batch, base_offset=end, now_ms=0, leader_epoch=leader_epoch)
+            log.append((end, end + step - 1))
+        else:
+            leader_epoch += 1
+            if step == "truncation" and len(log) > 2 and states.truncate(log[-2][0]):
+                del log[-2:]
+
+    state = states.get(PRODUCER)
+    for offset in range(log[-1][1] + 4 if log else 0):
+        for count in (1, 2, 3):
+            if found := state.find(header((start + offset) % 2**31, count=count)):
+                assert found[2:4] == (offset, offset + count - 1)
+                assert found[2:4] in log
 
 
 def test_new_records_with_an_old_sequence_are_refused() -> None:
     states = ProducerStates()
     for sequence in range(8):
-        appended(states, header(sequence), sequence)
+        states.update(
+            header(sequence), base_offset=sequence, now_ms=0, leader_epoch=min(sequence, 1)
+        )
+    assert states.check(header(0)) is not None
     with pytest.raises(OutOfOrderSequenceNumber):
-        states.check(header(0)._replace(max_timestamp_ms=header(0).max_timestamp_ms + 1))
+        states.check(header(0)._replace(max_timestamp_ms=T0 + 1))
 
 
 def test_all_batches_in_flight_can_be_truncated_without_reading_the_log() -> None:
