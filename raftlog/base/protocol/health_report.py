@@ -144,8 +144,9 @@ class HealthReport(JsonReport, frozen=True):
     code: str = ""  # See `compiled.running_code`. Empty up to 0.8.0.
     refusals: tuple[Refusal, ...] = ()  # Empty up to 0.8.0.
     other_listeners: tuple[ListenerReport, ...] = ()  # Empty up to 0.9.0.
-    # The partitions of coordinators that an election would have to load. 0 up to 0.9.0.
+    # The partitions of coordinators that are in sync, but still being loaded. 0 up to 0.9.0.
     unloaded_partitions: int = 0
+    is_stopping: bool = False  # False up to 0.9.0.
 
     def format(self) -> str:
         leaders = sorted(self.unreachable_leaders.items())[:LEADERS_MAX]

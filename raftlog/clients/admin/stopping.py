@@ -61,8 +61,8 @@ class StopVerdict:
 
     @property
     def can_waiting_help(self) -> bool:
-        """False if a cost remains even when all nodes are healthy."""
-        return not any(cost.is_lasting for cost in self.costs)
+        """False if there are costs, and each of them remains even when all nodes are healthy."""
+        return not self.costs or not all(cost.is_lasting for cost in self.costs)
 
     @property
     def headline(self) -> str:
@@ -132,7 +132,7 @@ def _costs(brokers: Brokers, stopping: frozenset[int]) -> tuple[StopCost, ...]:
     answers = in_parallel(lambda node: _view_of(brokers, node), sorted(unfenced))
     views = {node: view for node, view in answers.items() if view is not None}
     if unfenced and not views:
-        raise _CannotTell("no broker answers at the address that it advertises")
+        raise _CannotTell("each broker is stopping, or does not answer at its advertised address")
 
     known = {*registered, *quorum.voters, *quorum.observers}
     for view in views.values():
@@ -240,7 +240,7 @@ def _describe_quorum(brokers: Brokers) -> Any:
 
 
 def _view_of(brokers: Brokers, node: int) -> BrokerView | None:
-    """Return None if the broker does not answer, or does not count itself among the live ones."""
+    """Return None if the broker does not answer, is stopping, or does not count itself as live."""
     with until(monotonic_s() + limited(ANSWER_S_MAX)):
         try:
             metadata = brokers.ask(ApiKey.METADATA, metadata_request(None), node_id=node)
@@ -252,6 +252,8 @@ def _view_of(brokers: Brokers, node: int) -> BrokerView | None:
         # Apache Kafka has no such report, and the user may lack the right to it.
         with suppress(Refused):
             report = broker_report(brokers, node, CONFIG_NAME, HealthReport.parse, about="health")
+    if report is not None and report.is_stopping:
+        return None
     return BrokerView(metadata.topics, report is not None and report.unloaded_partitions > 0)
 
 

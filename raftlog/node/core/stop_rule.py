@@ -94,7 +94,8 @@ class StopCosts:
             awaited = left.intersection(partition.loading)
         else:
             return
-        key = kind, len(staying) < minimum and not partition.is_moving
+        needed = 1 if kind == "leader" else minimum
+        key = kind, len(staying) < needed and not partition.is_moving
         self._partitions.setdefault(key, []).append(partition.name)
         self._awaited.setdefault(key, set()).update(awaited)
 

@@ -15,7 +15,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -39,6 +39,7 @@ from raftlog.node.broker.cluster.listener_watch import ListenerWatch, listener_r
 from raftlog.node.broker.cluster.metadata import MetadataFollower
 from raftlog.node.broker.cluster.producer_ids import ProducerIds
 from raftlog.node.broker.coordinators.groups import group_coordinators
+from raftlog.node.broker.coordinators.runtime import CoordinatorRuntime
 from raftlog.node.broker.coordinators.share_offsets import ShareOffsets
 from raftlog.node.broker.coordinators.share_state_client import ShareStateClient
 from raftlog.node.broker.coordinators.share_states import ShareCoordinators
@@ -175,6 +176,7 @@ class BrokerRole:
             settings, environment, client_id=f"raftlog-links-{node_id}", controllers=controllers
         )
         self.lifecycle: BrokerLifecycle | None = None  # Created by `open`.
+        self.is_stopping = False  # It still serves, but no other node's stop may count on it.
 
         self.replicas = ReplicaManager(
             environment, settings, logs, self.channel, node_id, on_disk_failure=on_fatal
@@ -391,16 +393,17 @@ class BrokerRole:
             queues=self.share_groups.reports(),
             id_takers=self.transactions.churn.takers(),
             refusals=self._refusals(),
-            unloaded_partitions=self.coordinator_backlogs().count(None),
+            unloaded_partitions=sum(each.loading_count for each in self._runtimes),
+            is_stopping=self.is_stopping,
         )
 
     def coordinator_backlogs(self) -> list[int | None]:
         """Return the records left to replay in each coordinator partition, None if not loaded."""
-        return [
-            *self.coordinators.backlogs(),
-            *self.transactions.runtime.backlogs(),
-            *self.share_coordinators.runtime.backlogs(),
-        ]
+        return [count for each in self._runtimes for count in each.backlogs()]
+
+    @property
+    def _runtimes(self) -> tuple[CoordinatorRuntime[Any], ...]:
+        return self.coordinators, self.transactions.runtime, self.share_coordinators.runtime
 
     def _refusals(self) -> tuple[Refusal, ...]:
         slots = self._environment.connection_slots

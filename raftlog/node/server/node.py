@@ -449,6 +449,7 @@ class Node:
         self.check_directories()
         self._stopping = True
         if self.broker is not None and not self.failed.done():
+            self.broker.is_stopping = True
             if self.broker.archive_manager is not None:
                 await Closing(timeout_ms=UPLOADS_TIMEOUT_MS).take(
                     ("last uploads to the archive", self.broker.archive_manager.finish)

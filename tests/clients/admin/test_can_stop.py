@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import math
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 
@@ -12,7 +16,7 @@ from raftlog.clients.connection.errors import InvalidArgument, NotFound
 from raftlog.testing import Cluster
 from raftlog.types import StopVerdict
 from tests.in_process import run_here
-from tests.waiting import WAIT_S
+from tests.waiting import WAIT_S, catch_up, eventually
 
 pytestmark = pytest.mark.failover
 
@@ -49,6 +53,49 @@ def test_the_answer_follows_the_other_nodes() -> None:
         cluster.kill(other)
         with Admin(cluster.bootstrap_servers, timeout_s=0.5) as hasty:
             assert not hasty.can_stop(dead)
+
+
+def test_it_waits_for_exactly_the_costs_that_end() -> None:
+    with Cluster(3) as cluster, Admin(cluster.bootstrap_servers) as admin:
+        admin.create_topic("orders", replication_factor=3)
+        admin.alter_offsets("billing", offsets={("orders", 0): 0})
+        assert admin.can_stop(1, wait_s=WAIT_S)
+
+        # A replica that could not be replayed is loaded only when it is elected.
+        broker = cluster.node(2).broker
+        standbys = broker.coordinators._standbys.values()
+        eventually(lambda: None not in cluster.run(broker.coordinator_backlogs))
+        followed = cluster.run(lambda: next(each for each in standbys if not each._is_lent))
+        cluster.run(lambda: followed._failed(ValueError("a record of a later release")))
+        assert admin.can_stop(1, wait_s=5)
+
+        # A node that has begun to stop still answers and votes.
+        leave = broker.leave
+        began = threading.Event()
+        may_leave = asyncio.Event()
+
+        async def leave_later() -> None:
+            began.set()
+            await may_leave.wait()
+            await leave()
+
+        with mock.patch.object(broker, "leave", leave_later), ThreadPoolExecutor() as pool:
+            stopped = pool.submit(cluster.stop, 2)
+            assert began.wait(WAIT_S)
+            during = admin.can_stop(1)
+            cluster.run(may_leave.set)
+            stopped.result()
+        assert not during
+
+        # A topic with one replica does not end the wait for the quorum.
+        def restart(_: StopVerdict) -> None:
+            if 2 not in cluster.running:
+                cluster.restart(2)
+
+        admin.create_topic("scratch", assignment=[[1]])
+        catch_up(cluster)
+        verdict = admin.can_stop(1, wait_s=WAIT_S, on_wait=restart)
+        assert (kinds(verdict), verdict.can_waiting_help) == (["leader"], False)
 
 
 def test_waiting_ends_at_once_on_a_single_node() -> None:

@@ -88,7 +88,7 @@ def test_the_costs_are_what_the_stop_does(cluster: Model, stopping: frozenset[in
     # A cost is lasting exactly if the stop has it in the healed cluster, too.
     at_best = cluster.healed().without(stopping).failures()
     lasting = named(tuple(cost for cost in costs if cost.is_lasting))
-    assert lasting.keys() == named(costs).keys() & at_best.keys()
+    assert lasting.items() == named(costs).items() & at_best.items()
 
 
 @pytest.mark.parametrize(

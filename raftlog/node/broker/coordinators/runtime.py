@@ -362,6 +362,11 @@ class CoordinatorRuntime[AnyShard: Shard[Any]]:
             delta for partition in self._partitions.values() for delta in partition.unapplied_deltas
         ]
 
+    @property
+    def loading_count(self) -> int:
+        """The number of partitions for which `Standby.is_loading` is true."""
+        return sum(standby.is_loading for standby in self._standbys.values())
+
     def backlogs(self) -> list[int | None]:
         """Return `Standby.backlog_count` for each partition of which this broker has a replica."""
         topic = self._metadata.image.topics.get(self.tenant.topic)

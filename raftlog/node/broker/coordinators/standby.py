@@ -125,6 +125,11 @@ class Standby[AnyShard: Shard[Any]]:
             return None
         return max(state.log.end_offset - state.end_offset, 0)
 
+    @property
+    def is_loading(self) -> bool:
+        """True if this broker can be elected, and would take over faster after a wait."""
+        return self.backlog_count is None and self._is_in_sync() and not self._has_failed
+
     def stop(self) -> None:
         """Stop replaying.
 
