@@ -113,9 +113,18 @@ class ProducerState:
     former_batches: tuple[AppendedBatch, ...] = ()
 
     def copy(self) -> ProducerState:
-        state = self.epoch, self.coordinator_epoch, self.last_timestamp_ms, self.transaction_start
-        rest = self.seen_ms, self.whole, self.marker_offset, self.leader_epoch, self.former_batches
-        return ProducerState(*state, self.batches.copy(), *rest)
+        return ProducerState(
+            self.epoch,
+            self.coordinator_epoch,
+            self.last_timestamp_ms,
+            self.transaction_start,
+            self.batches.copy(),
+            self.seen_ms,
+            self.whole,
+            self.marker_offset,
+            self.leader_epoch,
+            self.former_batches,
+        )
 
     @property
     def last_sequence(self) -> int:
