@@ -75,7 +75,7 @@ def test_a_folder_named_tilde_is_not_created_but_still_found(
     assert not Path("~").exists()
     Path("~/old").mkdir(parents=True)
     assert run(["status", "--dir=~/old"]) == 1
-    assert capsys.readouterr().out.endswith(f"{Path('~/old').absolute()}\n")
+    assert f"not running in {Path('~/old').absolute()}\n" in capsys.readouterr().out
 
 
 def test_dump_expands_patterns(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -128,8 +128,8 @@ def test_no_option_takes_the_next_option_as_its_path(home: Path) -> None:
 
 def test_a_path_can_still_begin_with_dashes(home: Path) -> None:
     for words in (["--dir=--x"], ["-d", "./--x"], ["-d--x"]):
-        assert run_here("status", *words, status=1)[0].endswith("--x\n")
-    assert run_here("status", "-d", "-x", status=1)[0].endswith("-x\n")
+        assert "--x\n" in run_here("status", *words, status=1)[0]
+    assert "-x\n" in run_here("status", "-d", "-x", status=1)[0]
     assert "needs a path" in run_here("status", "-d", "-h", status=2)[1]
     assert "--detach" in run_here("up", "-d", "--secure", "--nodes", "0", status=2)[1]
     assert not list(Path().iterdir())

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from raftlog.base.text.names import quoted_with_hint
 from raftlog.clients.connection.brokers import Brokers
 
 from ...command import CommandSession, command
@@ -78,11 +79,15 @@ def history(
     printer = _Printer(as_json=session.as_json, is_detailed=is_detailed)
     with only_printing(), Brokers(session) as brokers:
         reader = HistoryReader(brokers, since_ms=selection.since_ms)
-        printer.show(selection.of(reader.read()))
+        printer.show(selection.of(printer.noting_topics(reader.read())))
         if not reader.has_controller:
             print_warning(f"warning: {MAY_BE_INCOMPLETE}")
         if not follow and not printer.has_shown_change:
-            print_warning("no event that you may see matches")
+            unknown = [name for name in topics or () if name not in printer.topics]
+            hint = f" {quoted_with_hint(unknown[0], printer.topics)}" if unknown else ""
+            print_warning(f"no event that you may see matches{hint}")
+        if printer.has_hidden_client:
+            print_warning("to see who else has made changes, you need `describe` on the cluster")
         if follow:
             had_controller = reader.has_controller
             for events in new_events(reader, selection):
@@ -99,6 +104,14 @@ class _Printer:
         self._is_detailed = is_detailed
         self._day = ""
         self.has_shown_change = False
+        self.has_hidden_client = False
+        self.topics: set[str] = set()
+
+    def noting_topics(self, events: Iterable[ClusterEvent]) -> Iterator[ClusterEvent]:
+        for event in events:
+            if event.topic is not None:
+                self.topics.add(event.topic)
+            yield event
 
     def show(self, events: Iterable[ClusterEvent]) -> None:
         events = self._noted(events)
@@ -114,6 +127,7 @@ class _Printer:
 
         for event in events:
             self.has_shown_change |= event.kind != Kind.BEGIN
+            self.has_hidden_client |= event.request is not None and event.user is None
             yield event
 
     def _show_lines(self, events: Iterable[ClusterEvent]) -> None:

@@ -54,6 +54,7 @@ raftlog's private requests
     repair_requests.py    checks and repairs replicas
     links.py              brokers probe each other, and report their progress
     history.py            reads the metadata log as events, and has their type
+    history_text.py       the words for who has changed what
     clocks.py             nodes compare their clocks
 
 Hidden broker configs, through which the tools query a broker

@@ -119,6 +119,8 @@ def judge_stop(brokers: Brokers, nodes: Collection[int]) -> StopVerdict:
     try:
         costs = _costs(brokers, frozenset(nodes))
     except (_CannotTell, Unreachable, Refused) as error:
+        if isinstance(error, NotAuthorized) and error.code == Code.CLUSTER_AUTHORIZATION_FAILED:
+            raise _lacks("this user may not describe the cluster", error.code) from None
         if isinstance(error, NotFound | NotAuthorized):
             raise
         costs = (StopCost("unknown", str(error)),)
@@ -290,9 +292,9 @@ def _minimums(brokers: Brokers, topics: Collection[str]) -> dict[str, int]:
     return {name: int(configs[name][MIN_ISR]) for name in topics}
 
 
-def _lacks(problem: str) -> NotAuthorized:
+def _lacks(problem: str, code: int = Code.TOPIC_AUTHORIZATION_FAILED) -> NotAuthorized:
     return NotAuthorized(
-        Code.TOPIC_AUTHORIZATION_FAILED,
-        f"{problem}, so there is no answer. "
-        "The user needs `describe` and `describe-configs` on all topics",
+        code,
+        f"{problem}, so there is no answer. The user needs `describe` on the cluster, "
+        "and `describe` and `describe-configs` on all topics",
     )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from heapq import nsmallest
 from typing import Final, Literal, NamedTuple
 
 from raftlog.base.ids import NO_NODE, NodeId, TopicPartition
@@ -111,7 +112,9 @@ class StopCosts:
 
     def _cost_of(self, kind: CostKind, *, is_lasting: bool) -> StopCost:
         partitions = self._partitions[kind, is_lasting]
-        names = " ".join(f"{topic}:{index}" for topic, index in partitions[:PARTITIONS_NAMED_MAX])
+        # The users' topics come first, and not the many partitions of internal ones.
+        named = nsmallest(PARTITIONS_NAMED_MAX, partitions, lambda at: (at.topic[0] == "_", at))
+        names = " ".join(f"{topic}:{index}" for topic, index in named)
         if len(partitions) > PARTITIONS_NAMED_MAX:
             names += f" and {len(partitions) - PARTITIONS_NAMED_MAX:,} more partitions"
         text = f"{names} {_EFFECTS[kind]}"

@@ -102,7 +102,8 @@ def test_the_history_can_be_followed_and_cut_by_time(cluster: Cluster, admin: Ad
     assert story(admin, since=created.time_ms + 1) == []
     with pytest.raises(InvalidArgument, match="before the start"):
         story(admin, since="now", until="-1h")
-    assert "no event" in run_here("cluster", "history", "scond", "-b", cluster.bootstrap_servers)[1]
+    _, warning = run_here("cluster", "history", "scond", "-b", cluster.bootstrap_servers)
+    assert "matches 'scond' (did you mean 'second'?)" in warning
     output, _ = run_here("cluster", "history", "second", "--json", "-b", cluster.bootstrap_servers)
     assert [json.loads(line)["kind"] for line in output.splitlines()] == [
         "begin",

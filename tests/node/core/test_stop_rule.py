@@ -110,6 +110,15 @@ def test_moves_and_coordinators(
     assert [(cost.kind, cost.is_lasting) for cost in costs.total()] == expected
 
 
+def test_the_topics_of_users_are_named_first() -> None:
+    costs = StopCosts([1])
+    for topic in ("__consumer_offsets", "orders"):
+        for index in range(6):
+            facts = PartitionFacts(TopicPartition(topic, index), 1, (1, 2, 3), (1, 3), 2)
+            costs.add_partition(facts, working=NODES)
+    assert costs.total()[0].text.startswith("orders:0 orders:1 ")
+
+
 def view(*isr: int, epoch: int = 0) -> BrokerView:
     partition = SimpleNamespace(
         partition_index=0,

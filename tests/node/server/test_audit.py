@@ -6,6 +6,7 @@ import json
 import logging
 import socket
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 from unittest import mock
 from uuid import UUID
@@ -192,7 +193,7 @@ def test_a_topic_that_is_created_on_first_use_names_the_client(
 
 
 def test_only_a_user_who_may_describe_the_cluster_sees_other_users(
-    cluster: Cluster, admin: Admin
+    cluster: Cluster, admin: Admin, tmp_path: Path
 ) -> None:
     admin.create_topic("shared")
     admin.create_acls("ben", operations=["delete", "describe"], topics="shared")
@@ -210,9 +211,18 @@ def test_only_a_user_who_may_describe_the_cluster_sees_other_users(
         }
         assert "root" not in repr(seen)
         assert not any(each.changes or (each.address and not each.user) for each in seen)
+        (config := tmp_path / "ben.conf").write_text(
+            "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n"
+            "sasl.username=ben\nsasl.password=pw\n"
+        )
+        login = ("-b", cluster.bootstrap_servers, "--client-config", str(config))
+        advice = "`describe` on the cluster"
+        assert advice in run_here("cluster", "history", *login)[1]
+        assert advice in " ".join(run_here("cluster", "can-stop", "1", *login, status=1)[1].split())
 
         admin.create_acls("ben", operations="describe", cluster=True)
         catch_up(cluster)
+        assert advice not in run_here("cluster", "history", *login)[1]
         seen = list(ben.cluster_history())
         assert ("topic-created", "root") in {(each.kind, each.user) for each in seen}
         assert not {"tokens", "configs", "quotas"} & {each.kind for each in seen}

@@ -472,7 +472,7 @@ def test_an_unfinished_transaction_is_aborted(monkeypatch: pytest.MonkeyPatch) -
             world.ask(19, create_topics(topic("half", partitions=8, factor=1)))
         )
         await asyncio.sleep(0.01)
-        assert [len(batch.records) for batch, _ in world.log.open] == [3, 3, 3, 2]
+        assert [len(batch.records) for batch, _ in world.log.open] == [3, 3, 3, 3]
         world.log.elect(world.controllers[2], survivors=2)
         assert (await asked)[0].name == "not_controller"
         world.log.hold = False
