@@ -253,6 +253,8 @@ def test_a_script_chooses_the_id_of_a_secure_cluster(
     shutil.copytree(tmp_path / "1" / "security", tmp_path / "2" / "security")
     assert init(2, "--first") == 2
     assert "without --first" in capsys.readouterr().err
+    assert init(2, "--cluster-id", cluster_id.lower()) == 2
+    assert f"give --cluster-id {cluster_id}," in capsys.readouterr().err
     assert init(2) == 0
     for node in ("1", "2"):
         assert cluster_id in (tmp_path / node / "data" / "meta.properties").read_text()

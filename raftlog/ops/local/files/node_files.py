@@ -75,8 +75,8 @@ def check_cluster_id(text: str) -> str:
     except ValueError:
         pass
     raise ClientError(
-        f"cluster id {text!r} is not 22 characters of URL-safe base64; without --cluster-id, "
-        "a new id is created"
+        f"cluster id {text!r} is not 22 characters of URL-safe base64: it has {len(text)}, and "
+        "may have only A-Z, a-z, 0-9, - and _. Without --cluster-id, a new id is created"
     )
 
 

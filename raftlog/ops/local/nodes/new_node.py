@@ -220,6 +220,8 @@ def prepare_node(
         if found_id is None:
             _refuse_existing_cluster(request.directory)
         cluster_id = cluster_id or found_id or new_kafka_id()
+    elif secure and running is None:
+        _refuse_other_cluster(request.directory, cluster_id)
     configuration = _configure(request, addresses, cluster_id)
     advice = _advice(request, addresses, configuration, cluster_id)
 
@@ -587,11 +589,26 @@ def check_options(
         )
 
 
+def _cluster_of_security(directory: Path) -> str | None:
+    """Return the id of the cluster to which the folder `security` belongs, if it names one."""
+    path = directory / FOLDER / CLUSTER_ID_FILE
+    return path.read_text(encoding="ascii", errors="replace").strip() if path.exists() else None
+
+
+def _refuse_other_cluster(directory: Path, cluster_id: str) -> None:
+    """Raise InvalidArgument if the folder `security` is from a cluster with another id."""
+    found = _cluster_of_security(directory)
+    if found and found != cluster_id:
+        raise InvalidArgument(
+            f"{directory / FOLDER} belongs to the cluster {found}, not to {cluster_id}: "
+            f"give --cluster-id {found}, or copy the folder from a node of {cluster_id}"
+        )
+
+
 def _refuse_existing_cluster(directory: Path) -> None:
     """Raise InvalidArgument if the directory has the folder `security` of an existing cluster."""
     path = directory / FOLDER / CLUSTER_ID_FILE
-    if path.exists():
-        found = path.read_text(encoding="ascii", errors="replace").strip()
+    if (found := _cluster_of_security(directory)) is not None:
         raise InvalidArgument(
             f"{path.parent} belongs to an existing cluster: add --cluster-id {found}, "
             f"without --first. For a new cluster, delete {path}"
