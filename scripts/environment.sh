@@ -79,6 +79,12 @@ show_progress() {
   if [[ -t 2 ]]; then printf '\r\033[K' >&2; fi
 }
 
+# with_progress TEXT COMMAND...: run a silent command, and show TEXT as its progress.
+# Both outputs of the command go to standard output.
+with_progress() {
+  (set -o pipefail && { echo "$1" && "${@:2}" >&3 2>&3; } | show_progress) 3>&1
+}
+
 # say_python DIRECTORY: say once which Python an environment has. It need not be the default one.
 say_python() {
   local version reason=
@@ -126,7 +132,7 @@ prepare_environment() {
     COMPILED_RAFTLOG=no install_editable "$directory/bin/python" ".[$(IFS=,; echo "$*")]" || return
     # Most modules of the packages are never imported, so compile only what commands need.
     # With PYTHONDONTWRITEBYTECODE, each start would do it.
-    "$directory/bin/python" -m compileall -qq raftlog cli \
+    with_progress "compiling to bytecode" "$directory/bin/python" -m compileall -qq raftlog cli \
       "$directory"/lib/python*/site-packages/{confluent_kafka,kio,pysyncobj,rich,typer} || true
     touch "${stamps[@]}"
   fi

@@ -188,6 +188,17 @@ def test_progress_is_shown_without_a_terminal_also_while_no_line_comes(tmp_path)
     assert " s: " in (tmp_path / "log").read_text()
 
 
+def test_a_silent_step_shows_progress_and_keeps_its_output_and_status(tmp_path):
+    done = bash(
+        'source "$SCRIPTS/environment.sh"; PROGRESS_PAUSE_S=1; '
+        "step() { until [[ -s log ]]; do sleep 0.1; done; echo problem >&2; return 3; }; "
+        "with_progress compiling step 2>log",
+        tmp_path,
+    )
+    assert (done.returncode, done.stdout) == (3, "problem\n")
+    assert " s: compiling" in (tmp_path / "log").read_text()
+
+
 @pytest.mark.parametrize(
     ("named", "reason"), [("3.14", ", the version that .python-version names"), ("3.1", "")]
 )
