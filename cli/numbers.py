@@ -36,6 +36,9 @@ def accept_plain_numbers(parameter: Any) -> None:
     bound = 2 ** (BITS.get(parameter.name, 32) - 1)
 
     def checked(value: Any, param: Any, context: Any) -> Any:
+        if parameter.nargs == -1 and "," in str(value):  # A list, such as the ids of nodes.
+            advice = value.replace(",", " ")
+            raise typer.BadParameter(f"{value!r} has a comma: write {advice}", context, param)
         try:
             read = parse_seconds if parameter.metavar == SECONDS else plain_number
             number = convert(read(value) if isinstance(value, str) else value, param, context)

@@ -49,6 +49,9 @@ def print_error(message: str) -> None:
 
 def print_warning(text: str) -> None:
     """Print a line on standard error, without the passwords of URLs."""
+    # In a log of both outputs, the line must follow what was printed before it.
+    with suppress(OSError):  # The final flush reports that.
+        sys.stdout.flush()
     print_text(tidied(without_passwords(text)), file=sys.stderr)
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 
 import pytest
 from raftlog_cli.main import run
-from raftlog_cli.terminal.output import print_error
+from raftlog_cli.terminal.output import print_error, print_text
 
 from raftlog.clients.connection.errors import ClientError
 from raftlog.ops.local.up.last_start import FILE, read_last_start
@@ -34,3 +35,16 @@ def test_dump_calls_such_a_file_damaged(
     (tmp_path / "aside.json").write_bytes(content)
     assert run(["log", "dump", str(tmp_path / "aside.json")]) == 1
     assert "damaged at byte 0" in capsys.readouterr().err
+
+
+def test_an_error_follows_the_output_in_a_log_of_both(tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    with (
+        log.open("a", encoding="utf-8") as output,
+        log.open("a", encoding="utf-8", buffering=1) as errors,
+        redirect_stdout(output),
+        redirect_stderr(errors),
+    ):
+        print_text("the changes")
+        print_error("confirm them")
+    assert log.read_text(encoding="utf-8") == "the changes\nraftlog: confirm them\n"

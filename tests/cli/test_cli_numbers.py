@@ -37,6 +37,8 @@ def test_seconds() -> None:
         (["topics", "add-partitions", "t", "--to", "3000000000"], "the maximum is 2147483647"),
         (["topics", "create", "t", "-r", "70000"], "the maximum is 32767"),
         (["topics", "create", "t", "-p", "1,000"], "write 1000 or 1"),
+        (["cluster", "can-stop", "1,2"], "write 1 2"),
+        (["cluster", "can-stop", "1,101,102"], "write 1 101 102"),
         (
             ["topics", "create", "t", "-c", "segment.bytes=10MB"],
             "segment.bytes: '10MB' may be 10000000 or 10485760 bytes",

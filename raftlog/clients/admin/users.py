@@ -9,12 +9,18 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.base.codes import ApiKey
+from raftlog.base.codes import ApiKey, Code
 from raftlog.base.protocol.acls import Operation
 from raftlog.base.text.jaas import user_in
 from raftlog.base.text.resemblance import resembled
 from raftlog.clients.connection.brokers import Brokers
-from raftlog.clients.connection.errors import ClientError, InvalidArgument, Refused, Unreachable
+from raftlog.clients.connection.errors import (
+    ClientError,
+    InvalidArgument,
+    NotFound,
+    Refused,
+    Unreachable,
+)
 from raftlog.clients.connection.unknown_outcomes import is_outcome_unknown
 from raftlog.clients.connection.wire import check
 
@@ -70,6 +76,8 @@ class UserAdmin(Connected):
             NotFound: The user has no password.
         """
         (found,) = _describe(self._brokers, [{"name": one_name(user, "user")}])
+        if found.error_code == Code.RESOURCE_NOT_FOUND:
+            raise NotFound(Code.RESOURCE_NOT_FOUND, f"there is no user {user!r} with a password")
         check(found.error_code, found.error_message)
         return _user_of(found)
 

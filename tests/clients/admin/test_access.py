@@ -71,7 +71,7 @@ def test_a_user_with_two_passwords(cluster: Cluster, admin: Admin, tmp_path: Pat
     with log_in(cluster, tmp_path, "bob", "second", "SCRAM-SHA-256") as other:
         assert other.list_topics() == []
     admin.delete_user("bob")
-    with pytest.raises(NotFound):
+    with pytest.raises(NotFound, match="there is no user 'bob'"):
         admin.delete_user("bob")
     with (
         log_in(cluster, tmp_path, "bob", "first") as other,

@@ -10,6 +10,7 @@ from typing import Any
 
 from command_line import TIMEOUT_S
 
+from raftlog.base.system.locks import take_lock
 from raftlog.ops.local.ports import free_ports
 
 
@@ -26,6 +27,13 @@ def run(*arguments: object) -> tuple[int, str, str]:
 def status(directory: Path) -> tuple[int, dict[str, Any]]:
     code, shown, _ = run("--json", "status", "--dir", directory)
     return code, json.loads(shown)
+
+
+def test_down_does_not_hide_a_node_that_was_started_by_hand(tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    with (tmp_path / "data" / ".lock").open("wb") as lock:
+        assert take_lock(lock.fileno())
+        assert "but a node of `raftlog start` is" in run("down", "--dir", tmp_path)[1]
 
 
 def test_a_cluster_in_the_background(tmp_path: Path) -> None:

@@ -24,7 +24,7 @@ from raftlog.clients.connection.errors import ClientError, file_errors, reason_o
 from raftlog.clients.connection.files import replace_file
 from raftlog.clients.connection.progress import Status
 from raftlog.node.storage.disk.spare_space import why_no_room
-from raftlog.ops.local.files.node_files import prepared_nodes
+from raftlog.ops.local.files.node_files import DATA_DIRECTORY, prepared_nodes
 
 LOCK_FILE: Final = ".up.lock"  # It contains the process id of `raftlog up`.
 # This file exists while `raftlog up` runs. After a kill, it stays until the nodes have ended.
@@ -167,6 +167,9 @@ def _wait_for_nodes(directory: Path, status: Status) -> bool:
 def not_running_text(directory: Path) -> str:
     """Say that `raftlog up` is not running here. That says nothing about other clusters."""
     text = f"`raftlog up` is not running in {directory}"
+    # The directory of `quorum init` is that of a single node.
+    if is_locked(directory / DATA_DIRECTORY / ".lock"):
+        return f"{text}, but a node of `raftlog start` is"
     return text + (", but nodes that were started otherwise are" if _data_in_use(directory) else "")
 
 
