@@ -56,6 +56,8 @@ class Machines:
         ports = self._ports
         if cluster_id is not None:
             shutil.copytree(self.home / "3" / "security", directory / "security")
+            # With this file, `quorum init` would refuse the wrong id that the test needs.
+            (directory / "security" / "cluster.id").unlink()
         voters = ",".join(f"{voter}@127.0.0.1:{ports[2 + voter]}" for voter in (1, 2, 3))
         options = [
             "--voters",
