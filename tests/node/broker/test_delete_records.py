@@ -63,7 +63,13 @@ async def delete(
         for topic, index, offset in offsets
     ]
     answer = await handlers_of(broker).delete_records(
-        types.SimpleNamespace(principal="User:anna", holds_connection=False),
+        types.SimpleNamespace(
+            principal="User:anna",
+            holds_connection=False,
+            client_host="::1",
+            client_id="",
+            api_key=21,
+        ),
         Fields(topics=tuple(topics), timeout=timeout_ms),
     )  # type: ignore[arg-type]
     return [

@@ -86,7 +86,9 @@ class Setup:
             ),
             cluster_id="abc",
             metadata=self.follower,
-            auto_topics=SimpleNamespace(create=self.created.extend, is_refused=lambda _: False),  # type: ignore[arg-type]
+            auto_topics=SimpleNamespace(
+                create=lambda names, **_: self.created.extend(names), is_refused=lambda _: False
+            ),
             rng=random.Random(1),
             is_cut_off=lambda: self.is_cut_off,
             clock=VirtualClock(asyncio.get_running_loop()),
