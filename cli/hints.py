@@ -118,6 +118,7 @@ HINTS: Final[Mapping[str, Mapping[str, str]]] = {
         "--deny-principal": "Use `raftlog acls deny USER OPERATION --topic TOPIC`",
         "--principal": "Use `raftlog acls list --user USER`",
     },
+    "apply": {"--dry-run --dry --validate-only --diff": "Use --check"},
     "log dump": {
         "--files": "Give the files as arguments: `raftlog log dump FILE`",
         "--print-data-log --deep-iteration": "Use --records",

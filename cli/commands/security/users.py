@@ -20,6 +20,8 @@ from raftlog.clients.admin.users import (
     MECHANISMS,
     UserAdmin,
     check_offered,
+    doubtful_user,
+    known_users,
     password_change_warning,
 )
 from raftlog.clients.connection.brokers import Brokers
@@ -98,6 +100,9 @@ def set_user(
         if not yes:  # Refuse without a question, because standard input may have the password.
             check_offered(brokers, mechanism, choice="--mechanism {}", consent="add --yes")
         warning = password_change_warning(brokers, name, mechanism)
+        users = known_users(brokers)
+    if doubt := doubtful_user(name, users):
+        print_remark(f"{doubt}. This creates a new user")
     if warning is not None:
         print_remark(warning)
         confirm(f"Replace the password of {name}?", yes=yes)
@@ -122,8 +127,11 @@ def set_user(
             {"user": name, "mechanism": mechanism, "config": None if out is None else str(out)}
         )
     else:
+        is_new = (
+            bool(users) and name not in users
+        )  # Without the right to list them, none are known.
         print_text(
-            f"set the password of {name} for {mechanism}"
+            f"set the password of {'the new user ' if is_new else ''}{name} for {mechanism}"
             + ("" if out is None else f"; its client properties are in {out}")
         )
 

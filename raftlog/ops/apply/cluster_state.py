@@ -10,6 +10,7 @@ from itertools import batched
 from typing import TYPE_CHECKING, Final
 
 from raftlog.base.codes import ApiKey, Code
+from raftlog.base.config.node import super_users_of
 from raftlog.base.protocol.acls import Operation, PatternType, Permission, ResourceType
 from raftlog.base.text.jaas import user_in
 from raftlog.clients.admin import acls
@@ -17,14 +18,16 @@ from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.grants import may_allow_everyone
 from raftlog.clients.admin.queries.cluster import is_raftlog, registered_brokers
 from raftlog.clients.admin.queries.configs import (
+    BROKER,
     SOURCES,
     TOPIC,
     TOPIC_SOURCE,
     VALUE_TYPES,
     Resource,
+    config_values,
     describe_several,
 )
-from raftlog.clients.admin.queries.partitions import topics_of
+from raftlog.clients.admin.queries.partitions import is_internal, topics_of
 from raftlog.clients.admin.queries.reassignments import count_added
 from raftlog.clients.admin.queries.topics import default_replication_factor
 from raftlog.clients.admin.quotas import QuotaAdmin
@@ -50,6 +53,7 @@ if TYPE_CHECKING:
     from raftlog.base.protocol.messages import Fields
 
 PROBE_TOPIC: Final = "raftlog-default-replicas"  # It is only validated, and never created.
+SUPER_USERS: Final = "super.users"
 
 
 def read_state(brokers: Brokers, wanted: Definition) -> ClusterState:
@@ -74,8 +78,13 @@ def read_state(brokers: Brokers, wanted: Definition) -> ClusterState:
 
 def read_definition(brokers: Brokers) -> Definition:
     """Read all that a file can have. A replication factor is left out if it is the default."""
-    visible = topics_of(brokers.retry(brokers.metadata), internal=False)
-    topics, _ = _read_topics(brokers, {k: v for k, v in visible.items() if not is_own_topic(k)})
+    visible = topics_of(brokers.retry(brokers.metadata), internal=True)
+    ordinary = {
+        name: topic
+        for name, topic in visible.items()
+        if not (is_internal(topic) or is_own_topic(name))
+    }
+    topics, _ = _read_topics(brokers, ordinary)
     with suppress(Refused):
         usual = default_replication_factor(brokers, PROBE_TOPIC)
         for name, topic in topics.items():
@@ -87,7 +96,12 @@ def read_definition(brokers: Brokers) -> Definition:
         *(right.principal for right in rights),
         *(USER_PREFIX + owner.user for owner in quotas if owner.user is not None),
     ]
-    users = dict.fromkeys(principals, User(has_password=False)) | _read_users(brokers)
+    users = dict.fromkeys(principals, User(has_password=False))
+    # The file must not create logins of nodes and other super users on another cluster.
+    credentials = _read_credentials(brokers)
+    for principal in credentials.keys() & (_read_super_users(brokers) or ()):
+        del credentials[principal]
+    users |= _users_with(credentials)
     return Definition(topics=topics, users=users, rights=rights, quotas=quotas)
 
 
@@ -97,16 +111,19 @@ def _with_security(brokers: Brokers, state: ClusterState) -> ClusterState:
     properties = brokers.session.properties
     uses_sasl = "sasl" in properties.get("security.protocol", "").lower()
     has_logins = rights is not None or uses_sasl or bool(mechanisms)
-    users = _read_users(brokers) if has_logins else {}
+    credentials = _read_credentials(brokers) if has_logins else {}
+    users = _users_with(credentials)
     return replace(
         state,
         definition=replace(state.definition, users=users, rights=rights or frozenset()),
         has_authorizer=rights is not None,
         has_logins=has_logins,
         mechanisms=mechanisms,
-        opens_without_acls=bool(rights) and may_allow_everyone(brokers),
+        credentials=credentials,
+        opens_without_acls=rights is not None and may_allow_everyone(brokers),
         is_raftlog=is_raftlog(brokers),
         own_user=user_in(properties),
+        super_users=None if rights is None else _read_super_users(brokers),
     )
 
 
@@ -165,12 +182,28 @@ def _read_rights(brokers: Brokers) -> frozenset[Right] | None:
     )
 
 
-def _read_users(brokers: Brokers) -> dict[str, User]:
+def _read_super_users(brokers: Brokers) -> Collection[str] | None:
+    """Return None if this user may not read them, and for Apache Kafka, which hides them."""
+    with suppress(Refused):
+        if is_raftlog(brokers):
+            broker = Resource(BROKER, str(brokers.retry(brokers.node_ids)[0]))
+            return super_users_of(config_values(brokers, broker, [SUPER_USERS])[SUPER_USERS])
+    return None
+
+
+def _read_credentials(brokers: Brokers) -> dict[str, list[str]]:
+    """Return the mechanisms for which each principal has a password."""
+    return {
+        USER_PREFIX + user.name: [each.mechanism for each in user.credentials]
+        for user in connect(UserAdmin, brokers).list_users()
+    }
+
+
+def _users_with(credentials: Mapping[str, Collection[str]]) -> dict[str, User]:
     users = {}
-    for user in connect(UserAdmin, brokers).list_users():
-        mechanisms = [each.mechanism for each in user.credentials]
+    for principal, mechanisms in credentials.items():
         other = None if MECHANISM_DEFAULT in mechanisms else next(iter(mechanisms), None)
-        users[USER_PREFIX + user.name] = User(has_password=True, mechanism=other)
+        users[principal] = User(has_password=True, mechanism=other)
     return users
 
 

@@ -6,8 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from raftlog.base.ids import MIRROR_CONFIGS
-from raftlog.base.protocol.acls import WILDCARD, Operation, Permission, ResourceType
+from raftlog.base.ids import METADATA_TOPIC, MIRROR_CONFIGS
+from raftlog.base.protocol.acls import WILDCARD, Operation, PatternType, Permission, ResourceType
+from raftlog.base.protocol.principals import ANONYMOUS
 from raftlog.clients.admin.acls import Resource, word_of
 from raftlog.clients.admin.bookkeeping import is_read_by
 
@@ -49,7 +50,10 @@ class Right(NamedTuple):
 
     def __str__(self) -> str:
         origin = "" if self.host == WILDCARD else f" from {self.host}"
-        return f"{word_of(self.permission)} {word_of(self.operation)} on {self.resource}{origin}"
+        _, pattern, name = self.resource
+        is_like_prefix = pattern is PatternType.LITERAL and name[1:].endswith(WILDCARD)
+        target = f"{self.resource}{' (literal)' if is_like_prefix else ''}"
+        return f"{word_of(self.permission)} {word_of(self.operation)} on {target}{origin}"
 
 
 class Owner(NamedTuple):
@@ -87,15 +91,15 @@ class ClusterFile:
     lines: Mapping[Item, int] = field(default_factory=dict)
     unchecked: frozenset[Right] = frozenset()
 
-    def at(self, item: Item, text: str) -> str:
+    def at(self, item: Item | None, text: str) -> str:
         """Return the text, behind the place of the item in the file."""
-        line = self.lines.get(item)
+        line = None if item is None else self.lines.get(item)
         return f"{self.name}: {text}" if line is None else f"{self.name}, line {line}: {text}"
 
 
 def is_own_topic(name: str) -> bool:
     """True if brokers, the registry, jobs or workers keep their state in this topic."""
-    return name.startswith("__") or not is_read_by(name, WILDCARD)
+    return name == METADATA_TOPIC or not is_read_by(name, WILDCARD)
 
 
 def login_of(principal: str) -> str | None:
@@ -104,4 +108,4 @@ def login_of(principal: str) -> str | None:
 
 
 def can_have_password(principal: str) -> bool:
-    return login_of(principal) not in (None, WILDCARD)
+    return login_of(principal) not in (None, WILDCARD, ANONYMOUS.name)

@@ -3,18 +3,24 @@
 The order of the steps is safe after each of them. Nobody has a right that neither the old nor the
 new state gives, and nobody lacks a right that both give. A new user can log in only when its
 denials and quotas are in place.
+
+With `allow.everyone.if.no.acl.found`, the first ACL of a resource closes it to all others, also to
+this login. So the new ACLs then come after the topics and quotas, and take effect together.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cache
+from itertools import batched
+from typing import Final
 
 from raftlog.base.protocol.acls import ANY_USER, WILDCARD, Operation, Permission, ResourceType
 from raftlog.base.text.display import counted
 from raftlog.clients.admin.acl_checks import check_denied_user
 from raftlog.clients.admin.acls import close_topics, no_login_text, user_of
-from raftlog.clients.admin.grants import DELETED
+from raftlog.clients.admin.grants import ALLOW_EVERYONE, DELETED
 from raftlog.clients.admin.topic_differences import (
     meaning,
     partitions_difference,
@@ -26,14 +32,16 @@ from raftlog.clients.connection.errors import InvalidArgument
 from .definition import USER_PREFIX, ClusterFile, Definition, Owner, Right, Topic, login_of
 from .steps import (
     AddPartitions,
-    AddRight,
+    AddRights,
     AlterConfigs,
     AlterQuotas,
     CreateTopic,
     CreateUser,
-    RemoveRight,
+    RemoveRights,
     Step,
 )
+
+RIGHTS_PER_REQUEST_MAX: Final = 1000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -46,9 +54,11 @@ class ClusterState:
     has_authorizer: bool = True
     has_logins: bool = True
     mechanisms: Collection[str] = ()  # Those that listeners offer. It is empty if that is unknown.
+    credentials: Mapping[str, Collection[str]] = field(default_factory=dict)  # Users' mechanisms.
     opens_without_acls: bool = False
     is_raftlog: bool = True
     own_user: str | None = None
+    super_users: Collection[str] | None = None  # None if the cluster does not tell them.
     local_broker_count: int | None = None  # None unless only this machine can reach the brokers.
 
 
@@ -65,14 +75,30 @@ class Diff:
 def compare(file: ClusterFile, cluster: ClusterState) -> Diff:
     diff = Diff()
     added, removed = _changed_rights(file, cluster, diff)
-    diff.steps += (AddRight(each) for each in added if each.permission is Permission.DENY)
+    denials = {each for each in added if each.permission is Permission.DENY}
+    first = set() if cluster.opens_without_acls else denials
+    diff.steps += map(AddRights, _batches(first))
     _compare_topics(file, cluster, diff)
     _compare_quotas(file.definition, cluster.definition, diff)
-    diff.steps += (AddRight(each) for each in added if each.permission is Permission.ALLOW)
+    diff.steps += map(AddRights, _batches(set(added) - first))
     _compare_users(file, cluster, diff)
     for permission in (Permission.ALLOW, Permission.DENY):
-        diff.steps += (RemoveRight(each) for each in removed if each.permission is permission)
+        diff.steps += map(RemoveRights, _batches(r for r in removed if r.permission is permission))
     return diff
+
+
+def _batches(rights: Iterable[Right]) -> Iterator[tuple[Right, ...]]:
+    """Split rights into requests. Those on the cluster come first, and then denials."""
+
+    def position(right: Right) -> tuple[object, ...]:
+        is_allowed = right.permission is Permission.ALLOW
+        return not _is_on_cluster(right), is_allowed, right.resource, right
+
+    return batched(sorted(rights, key=position), RIGHTS_PER_REQUEST_MAX, strict=False)
+
+
+def _is_on_cluster(right: Right) -> bool:
+    return right.resource.kind is ResourceType.CLUSTER
 
 
 def _compare_topics(file: ClusterFile, cluster: ClusterState, diff: Diff) -> None:
@@ -149,6 +175,12 @@ def _compare_users(file: ClusterFile, cluster: ClusterState, diff: Diff) -> None
     for principal, user in users.items():
         present = cluster.definition.users.get(principal)
         if present is not None and present.has_password:
+            if user.mechanism not in (None, *cluster.credentials.get(principal, ())):
+                text = (
+                    f"user {user_of(principal)} exists, and has no password for {user.mechanism}. "
+                    "`apply` gives passwords only to new users; `raftlog users set` adds one"
+                )
+                diff.notes.append(file.at(principal, text))
             continue
         mechanism = user.mechanism or usual
         try:
@@ -199,11 +231,14 @@ def _check_added(
         for principal, user in definition.users.items()
         if user.has_password
     ]
+    # Many rights share a topic or a user, and the search for similar names is slow.
+    doubts_of_topic = cache(lambda text: [] if text in topics else close_topics([text], topics))
+    doubt_of_user = cache(lambda name: doubtful_user(name, sorted(set(users))))
     for right in added:
         name = login_of(right.principal)
         is_denial = right.permission is Permission.DENY
         if right.resource.kind is ResourceType.TOPIC:
-            for doubt in close_topics([right.resource.name_text], topics):
+            for doubt in doubts_of_topic(right.resource.name_text):
                 (diff.risks if is_denial else diff.notes).append(file.at(right, doubt))
         if name is None and cluster.is_raftlog:
             diff.refusals.append(file.at(right.principal, no_login_text(right.principal)))
@@ -217,7 +252,7 @@ def _check_added(
             reason, _, _ = str(error).partition(". If you do mean")
             insist = 'If you do mean this name, add `pattern = "literal"` to the rule'
             diff.refusals.append(file.at(right, f"{reason}. {insist}"))
-        if unknown := doubtful_user(name, sorted(set(users))):
+        if unknown := doubt_of_user(name):
             diff.notes.append(file.at(right.principal, unknown))
 
 
@@ -225,29 +260,44 @@ def _check_own_rights(
     file: ClusterFile, cluster: ClusterState, after: Collection[Right], diff: Diff
 ) -> None:
     """Refuse to lock this login out. It could neither finish the changes, nor undo them."""
-    if cluster.own_user is None:
+    before = cluster.definition.rights
+    was_open = cluster.opens_without_acls and not any(map(_is_on_cluster, before))
+    closes = was_open and any(map(_is_on_cluster, after))
+    if closes:
+        diff.risks.append(
+            f"this adds the first right on the cluster itself. If {ALLOW_EVERYONE} is true, "
+            "nodes and administrators then need such rights, too, unless they are super users"
+        )
+    principal = f"{USER_PREFIX}{cluster.own_user}"
+    if cluster.own_user is None or principal in (cluster.super_users or ()):
         return
-    principal = USER_PREFIX + cluster.own_user
-    if _may_manage(principal, cluster.definition.rights) and not _may_manage(principal, after):
+    former_hosts, hosts = (_managing_hosts(principal, each) for each in (before, after))
+    if not (former_hosts or (closes and cluster.super_users is not None)):
+        return
+    if not hosts:
         text = (
             f"user {cluster.own_user}, as which you have logged in, would lose the right to change "
             "rights. Give it `allow.alter = { cluster = true }` and no denial of that, "
             "or log in as another administrator"
         )
         diff.refusals.append(file.at(principal, text))
+    elif WILDCARD not in hosts and not (former_hosts and former_hosts <= hosts):
+        # A client can't know the address that the cluster sees.
+        text = (
+            f"user {cluster.own_user}, as which you have logged in, could then change rights "
+            f"only from {', '.join(sorted(hosts))}"
+        )
+        diff.risks.append(file.at(principal, text))
 
 
-def _may_manage(principal: str, rights: Collection[Right]) -> bool:
-    """True if these ACLs let a user read and change ACLs."""
-    own = {
-        (each.permission, each.operation)
-        for each in rights
-        if each.principal in (principal, ANY_USER) and each.resource.kind is ResourceType.CLUSTER
-    }
+def _managing_hosts(principal: str, rights: Collection[Right]) -> set[str]:
+    """Return the hosts from which these ACLs let a user read and change ACLs."""
+    own = [r for r in rights if r.principal in (principal, ANY_USER) and _is_on_cluster(r)]
     granting = (Operation.ALL, Operation.ALTER)
-    is_allowed = any((Permission.ALLOW, each) in own for each in granting)
-    is_denied = any((Permission.DENY, each) in own for each in (*granting, Operation.DESCRIBE))
-    return is_allowed and not is_denied
+    denied = {each.operation for each in own if each.permission is Permission.DENY}
+    if not denied.isdisjoint((*granting, Operation.DESCRIBE)):
+        return set()
+    return {each.host for each in own if each.operation in granting}
 
 
 def _removal_text(removed: Collection[Right]) -> str:

@@ -297,7 +297,11 @@ def _not_a_table(path: KeyPath) -> str:
 def _unknown_key(key: str, value: object, path: KeyPath, known: Collection[str]) -> str:
     meant = nearest(key, known, likeness_min=LIKENESS_MIN)
     if len(path) == 2 and isinstance(value, dict) and meant is None:
-        advice = QUOTE_DOTS.format(section=path[0], name=f"{path[1]}.{key}")
+        parts = [str(path[1]), key]
+        while (inner := next(iter(value), "")) not in known and type(value.get(inner)) is dict:
+            parts.append(inner)
+            value = value[inner]
+        advice = QUOTE_DOTS.format(section=path[0], name=".".join(parts))
         return f"unknown key {key!r}; the keys here are {', '.join(known)}, and {advice}"
     hint = "" if meant is None else f" (did you mean {meant!r}?)"
     return f"unknown key {key!r}{hint}; the keys here are {', '.join(known)}"
@@ -315,7 +319,7 @@ def _check_config_name(key: str, value: object, *, topic: str) -> None:
     """Refuse what is surely no config. The cluster judges the rest, because it may have others."""
     if key in MANAGED_CONFIGS:
         raise InvalidArgument(f"mirrors or moves of replicas set {key}; leave it out")
-    if key in KEYS or key in ignored.NAMES or key in ignored.FORMER:
+    if key in KEYS or key in ignored.NAMES or f"log.{key}" in ignored.FORMER:
         return
     parts = key.split(".")
     for count in range(1, len(parts) + 1):

@@ -31,6 +31,7 @@ class LoginFolder:
 
     def __init__(self, folder: Path, *, cluster_id: str) -> None:
         self.folder = folder
+        self.created: dict[str, Path] = {}  # The client file of each user that this run has made.
         self._cluster_id = cluster_id
 
     def files_of(self, user: str) -> list[Path]:
@@ -41,11 +42,11 @@ class LoginFolder:
         if os.path.exists(self.folder) and not os.path.isdir(self.folder):
             raise ClientError(f"{self.folder} is not a folder, so it can't hold logins")
         taken = [str(path) for path in self.files_of(user) if os.path.lexists(path)]
-        if taken and not os.path.exists(self._pending(user)):
+        if taken and not self.is_pending(user):
             raise ClientError(
                 f"the cluster has no user {user}, but its login would replace "
-                f"{' and '.join(taken)}. If that is from a deleted user, delete it. "
-                "Otherwise choose another folder for the logins"
+                f"{' and '.join(taken)}. If the user is meant to be gone, delete its section. "
+                "To create it again, delete its old client files, or choose another folder for them"
             )
 
     def write(self, session: Session, user: str, mechanism: str) -> str:
@@ -63,14 +64,15 @@ class LoginFolder:
                 replace_file(path, login_text(session, path, FileLogin(user, password, mechanism)))
         return password
 
-    def finish(self, user: str) -> Path | None:
-        """Note that the cluster has this user. Return its client file if that is news."""
-        pending = self._pending(user)
-        if not os.path.exists(pending):
-            return None
-        with file_errors(pending):
-            pending.unlink()
-        return self.files_of(user)[0]
+    def is_pending(self, user: str) -> bool:
+        """True if a run has written the user's files, and has not seen the cluster accept them."""
+        return os.path.exists(self._pending(user))
+
+    def finish(self, user: str) -> None:
+        """Note that the cluster has this user, so that no later run uses the password again."""
+        if self.is_pending(user):
+            with file_errors(self._pending(user)):
+                self._pending(user).unlink()
 
     def _pending(self, user: str) -> Path:
         return self.folder / quote(f".{user}.{self._cluster_id}.pending", safe="")

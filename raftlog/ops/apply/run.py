@@ -10,20 +10,24 @@ No run keeps a state, apart from logins.py. So after an interruption, the next p
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
-from raftlog.base.codes import ApiKey
+from raftlog.base import dead_letters
+from raftlog.base.codes import ApiKey, Code
 from raftlog.base.system.clocks import monotonic_s
 from raftlog.base.text.display import counted
 from raftlog.clients.admin import acls
+from raftlog.clients.admin.arguments import successes
 from raftlog.clients.admin.config_losses import archived_losses, record_losses
 from raftlog.clients.admin.configs import ConfigAdmin
 from raftlog.clients.admin.connected import connect
 from raftlog.clients.admin.queries.configs import TOPIC, Resource
+from raftlog.clients.admin.queries.topics import create_partitions
 from raftlog.clients.admin.quotas import QuotaAdmin
 from raftlog.clients.admin.topics import TopicAdmin
 from raftlog.clients.admin.users import UserAdmin
@@ -38,22 +42,23 @@ from raftlog.clients.connection.errors import (
 )
 from raftlog.clients.connection.profiles import profiles_file
 from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.topic_changes import wait_for_writers
 from raftlog.clients.connection.wire import check
-from raftlog.pipelines.job_state.partitions import PartitionAdmin, partition_risks
+from raftlog.pipelines.job_state.partitions import partition_risks
 
 from .cluster_state import read_state
-from .definition import ClusterFile, Item, login_of
+from .definition import ClusterFile, Item, Right, login_of
 from .diff import Diff, compare
 from .logins import LoginFolder
 from .steps import (
     AddPartitions,
-    AddRight,
+    AddRights,
     AlterConfigs,
     AlterQuotas,
     CreateTopic,
     CreateUser,
     FileChange,
-    RemoveRight,
+    RemoveRights,
     Step,
     changes_of,
     item_of,
@@ -62,6 +67,7 @@ from .steps import (
 LOGINS_FOLDER: Final = "logins"
 START_TIMEOUT_S: Final = 60.0
 VISIBLE_POLL_S: Final = 0.05
+THROTTLED_PAUSE_S: Final = 0.5
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -87,6 +93,7 @@ class Applied:
     def login_lines(self) -> list[str]:
         return [
             f"{user} logs in with {path}, or from Python and kcat with the .conf file beside it"
+            + (", which needs the .pem file there" if any(path.parent.glob("authority-*")) else "")
             for user, path in self.logins.items()
         ]
 
@@ -138,15 +145,17 @@ def make_plan(
     cluster_id = str(brokers.retry(lambda: brokers.metadata(())).cluster_id)
     own_folder = profiles_file().with_name(LOGINS_FOLDER) / Path(cluster_id).name
     folder = LoginFolder(logins or own_folder, cluster_id=cluster_id)
+    jobs = cache(partial(_jobs_by_topic, brokers))
     for step in diff.steps:
         try:
-            _validate(brokers, step, folder, diff)
-            diff.risks += _risks_of(brokers, step)
+            _within_quota(brokers, partial(_validate, brokers, step, folder, diff))
+            diff.risks += _risks_of(brokers, step, jobs)
         except Unreachable:
             raise
         except ClientError as error:
             if not (only_compares and isinstance(error, NotAuthorized)):
                 diff.refusals.append(file.at(_refused_item(step, error), str(error)))
+    diff.notes += _login_notes(brokers.session, file, diff.steps, folder)
     result = Applied(
         changes=tuple(change for step in diff.steps for change in changes_of(step)),
         refusals=tuple(dict.fromkeys(diff.refusals)),
@@ -156,48 +165,95 @@ def make_plan(
     return Plan(file, diff.steps, folder, result)
 
 
+def _login_notes(
+    session: Session, file: ClusterFile, steps: Sequence[Step], logins: LoginFolder
+) -> list[str]:
+    """Say why a client file may not work."""
+    new = {step.name for step in steps if isinstance(step, CreateUser)}
+    notes = [
+        f"an interrupted run has written {logins.files_of(user)[0]}. It works unless user {user} "
+        "got its password in another way"
+        for user in filter(None, map(login_of, file.definition.users))
+        if user not in new and logins.is_pending(user)
+    ]
+    if new and "sasl" not in session.properties.get("security.protocol", "").lower():
+        notes.append(
+            "this command uses a listener without SASL, so put the address of one with SASL "
+            "into the client files of the new users"
+        )
+    return notes
+
+
 def carry_out(brokers: Brokers, plan: Plan) -> Applied:
     """Make the steps in their order, and stop at the first that fails."""
     plan.check_possible()
     for number, step in enumerate(plan.steps):
         try:
-            make_step(brokers, step, plan.logins)
+            _within_quota(brokers, partial(make_step, brokers, step, plan.logins))
         except ClientError as error:
             raise _unfinished(plan, number, error) from error
+    if any(isinstance(step, AddPartitions) for step in plan.steps):
+        wait_for_writers()
     if plan.steps:
         with suppress(NotAuthorized):  # The file may have taken this user's right to look.
             _wait_until_visible(brokers, plan.file)
-    users = filter(None, map(login_of, plan.file.definition.users))
-    logins = {user: path for user in users if (path := plan.logins.finish(user))}
-    return replace(plan.result, logins=logins)
+    for user in filter(None, map(login_of, plan.file.definition.users)):
+        plan.logins.finish(user)
+    return replace(plan.result, logins=plan.logins.created)
+
+
+def _within_quota(brokers: Brokers, request: Callable[[], None]) -> None:
+    """Repeat a request while the quota `controller_mutation_rate` refuses it (KIP-599).
+
+    Apache Kafka also charges a request that only validates.
+    """
+    deadline_s = monotonic_s() + brokers.session.timeout_s
+    while True:
+        try:
+            return request()
+        except Refused as error:
+            if error.code != Code.THROTTLING_QUOTA_EXCEEDED or monotonic_s() > deadline_s:
+                raise
+        time.sleep(THROTTLED_PAUSE_S)
 
 
 def make_step(brokers: Brokers, step: Step, logins: LoginFolder) -> None:
     match step:
-        case AddRight(right):
-            creation = acls.creation_of(
-                right.principal, right.permission, right.operation, right.resource, right.host
-            )
-            request = {"creations": [creation]}
-            (result,) = brokers.ask_controller(
-                ApiKey.CREATE_ACLS, request, at_bootstrap=True
-            ).results
-            check(result.error_code, result.error_message)
-        case RemoveRight(right):
-            exact = acls.filter_of(right.principal, right.resource) | {
-                "host_filter": right.host,
-                "operation": right.operation,
-                "permission_type": right.permission,
-            }
-            (result,) = brokers.ask_controller(
-                ApiKey.DELETE_ACLS, {"filters": [exact]}, at_bootstrap=True
-            ).filter_results
-            for each in (result, *result.matching_acls):
-                check(each.error_code, each.error_message)
+        case AddRights(rights):
+            _add_rights(brokers, rights)
+        case RemoveRights(rights):
+            _remove_rights(brokers, rights)
         case CreateUser(name, mechanism):
             _create_user(brokers, name, mechanism, logins)
         case _:
             _send(brokers, step, validate_only=False, notes=[])
+
+
+def _add_rights(brokers: Brokers, rights: Sequence[Right]) -> None:
+    request = {"creations": [acls.creation_of(*right) for right in rights]}
+    answer = brokers.ask_controller(ApiKey.CREATE_ACLS, request, at_bootstrap=True)
+    for right, result in zip(rights, answer.results, strict=True):
+        check(result.error_code, result.error_message, about=_with_user(right))
+
+
+def _remove_rights(brokers: Brokers, rights: Sequence[Right]) -> None:
+    filters = [
+        acls.filter_of(each.principal, each.resource)
+        | {
+            "host_filter": each.host,
+            "operation": each.operation,
+            "permission_type": each.permission,
+        }
+        for each in rights
+    ]
+    answer = brokers.ask_controller(ApiKey.DELETE_ACLS, {"filters": filters}, at_bootstrap=True)
+    for right, result in zip(rights, answer.filter_results, strict=True):
+        for each in (result, *result.matching_acls):
+            check(each.error_code, each.error_message, about=_with_user(right))
+
+
+def _with_user(right: Right) -> str:
+    return f"user {acls.user_of(right.principal)}, {right}"
 
 
 def _create_user(brokers: Brokers, name: str, mechanism: str, logins: LoginFolder) -> None:
@@ -207,12 +263,14 @@ def _create_user(brokers: Brokers, name: str, mechanism: str, logins: LoginFolde
         return  # Somebody has created it since the plan was made.
     password = logins.write(brokers.session, name, mechanism)
     admin.set_password(name, password=password, mechanism=mechanism, force=True)
+    logins.created[name] = logins.files_of(name)[0]
+    logins.finish(name)
 
 
 def _validate(brokers: Brokers, step: Step, logins: LoginFolder, diff: Diff) -> None:
     if isinstance(step, CreateUser):
         logins.check(step.name)
-    elif not isinstance(step, AddRight | RemoveRight):  # Kafka's protocol can't validate ACLs.
+    elif not isinstance(step, AddRights | RemoveRights):  # Kafka's protocol can't validate ACLs.
         _send(brokers, step, validate_only=True, notes=diff.notes)
 
 
@@ -237,9 +295,8 @@ def _send(
                 validate_only=validate_only,
             )
         case AddPartitions(name, total):
-            connect(PartitionAdmin, brokers).add_partitions(
-                name, total=total, force=True, validate_only=validate_only
-            )
+            outcomes = create_partitions(brokers, [name], total, validate_only=validate_only)
+            successes(outcomes, None, subject="topic {}")
         case AlterQuotas(owner, quotas):
             # Its warning would be about a user that a later step creates.
             connect(QuotaAdmin, brokers, warn=lambda _: None).alter_quotas(
@@ -250,7 +307,7 @@ def _send(
             )
 
 
-def _risks_of(brokers: Brokers, step: Step) -> list[str]:
+def _risks_of(brokers: Brokers, step: Step, jobs: Callable[[], Mapping[str, str]]) -> list[str]:
     """Return what `topics alter` and `topics add-partitions` ask about."""
     if isinstance(step, AddPartitions):
         return partition_risks(brokers, [step.name], step.total)
@@ -260,24 +317,36 @@ def _risks_of(brokers: Brokers, step: Step) -> list[str]:
     sections = (
         archived_losses(brokers, resources, step.changes),
         record_losses(brokers, resources, step.changes),
-        _risks_of_job(brokers, step),
+        _risks_of_writers(step, jobs),
     )
     return ["\n".join(lines) for lines in sections if lines]
 
 
-def _risks_of_job(brokers: Brokers, step: AlterConfigs) -> list[str]:
-    """A job gives its topics the configs that it needs, which the file's author may not know."""
+def _risks_of_writers(step: AlterConfigs, jobs: Callable[[], Mapping[str, str]]) -> list[str]:
+    """Jobs and queues give their topics configs that the file's author may not know."""
+    removed = [name for name, value in step.values.items() if value is None]
+    if not removed:
+        return []
+    is_for_letters = step.before.get(dead_letters.ENABLE, "").lower() == "true"
+    if is_for_letters and (needed := [n for n in removed if n in dead_letters.NEW_TOPIC_CONFIGS]):
+        return [
+            f"topic {step.name} takes dead letters, which may be lost without its "
+            f"{', '.join(needed)}; to keep that, add it to the file"
+        ]
+    if job := jobs().get(step.name):
+        return [
+            f"job {job} writes topic {step.name}, and may need its "
+            f"{', '.join(removed)}; to keep that, add it to the file"
+        ]
+    return []
+
+
+def _jobs_by_topic(brokers: Brokers) -> dict[str, str]:
     from raftlog.pipelines.job_state.owners import Pipeline  # Its imports are slow.
 
-    if removed := [name for name, value in step.values.items() if value is None]:
-        with suppress(Refused):
-            role = Pipeline(brokers).topics.get(step.name)
-            if role is not None and role.job is not None:
-                return [
-                    f"job {role.job} writes topic {step.name}, and may need its "
-                    f"{', '.join(removed)}; to keep that, add it to the file"
-                ]
-    return []
+    with suppress(Refused):
+        return {name: role.job for name, role in Pipeline(brokers).topics.items() if role.job}
+    return {}
 
 
 def _merged(risks: Sequence[str]) -> list[str]:
@@ -289,7 +358,7 @@ def _merged(risks: Sequence[str]) -> list[str]:
     return ["\n".join([heading, *lines]) for heading, lines in sections.items()]
 
 
-def _refused_item(step: Step, error: ClientError) -> Item:
+def _refused_item(step: Step, error: ClientError) -> Item | None:
     """Return the config that the cluster's error names, or else the item of the step."""
     if isinstance(step, CreateTopic | AlterConfigs):
         configs = step.topic.configs if isinstance(step, CreateTopic) else step.values
@@ -299,11 +368,14 @@ def _refused_item(step: Step, error: ClientError) -> Item:
 
 
 def _unfinished(plan: Plan, number: int, error: ClientError) -> ClientError:
-    made = sum(1 for step in plan.steps[:number] for _ in changes_of(step))
+    item = item_of(plan.steps[number])
     text = (
-        f"{plan.file.at(item_of(plan.steps[number]), str(error))}. This stopped after {made} of "
-        f"{counted(len(plan.result.changes), 'change')}; apply the file again to make the rest"
+        f"{plan.file.at(item, str(error))}. This stopped at step {number + 1} of "
+        f"{len(plan.steps)}; apply the file again to make the rest"
     )
+    if plan.logins.created:  # A job of a CI may drop its files after a failure.
+        files = ", ".join(map(str, plan.logins.created.values()))
+        text += f". Keep the logins of the new users, which no later run can tell: {files}"
     if isinstance(error, Refused):
         return Refused(error.code, text)
     return Unreachable(text) if isinstance(error, Unreachable) else ClientError(text)

@@ -1,8 +1,8 @@
-"""PURE: the steps of a plan. Each is one request, which the cluster applies whole or not at all."""
+"""PURE: the steps of a plan. Each is one request."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -60,13 +60,13 @@ class AddPartitions:
 
 
 @dataclass(frozen=True)
-class AddRight:
-    right: Right
+class AddRights:
+    rights: Sequence[Right]
 
 
 @dataclass(frozen=True)
-class RemoveRight:
-    right: Right
+class RemoveRights:
+    rights: Sequence[Right]
 
 
 @dataclass(frozen=True)
@@ -85,17 +85,15 @@ class CreateUser:
 
 
 type Step = (
-    CreateTopic | AlterConfigs | AddPartitions | AddRight | RemoveRight | AlterQuotas | CreateUser
+    CreateTopic | AlterConfigs | AddPartitions | AddRights | RemoveRights | AlterQuotas | CreateUser
 )
 
 
-def item_of(step: Step) -> Item:
-    """Return the part of the file that asks for a step."""
+def item_of(step: Step) -> Item | None:
+    """Return the part of the file that asks for a step, or None if it has many parts."""
     match step:
-        case AddRight(right):
-            return right
-        case RemoveRight(right):
-            return right.principal
+        case AddRights() | RemoveRights():
+            return None
         case AlterQuotas(owner):
             return owner
         case CreateUser(name):
@@ -118,10 +116,10 @@ def changes_of(step: Step) -> Iterator[FileChange]:
             yield from _of_values(f"topic {name}", configs, before)
         case AddPartitions(name, total, count):
             yield FileChange("change", f"topic {name}", f"partitions={total} (was {count})")
-        case AddRight(right):
-            yield FileChange("add", f"user {user_of(right.principal)}", str(right))
-        case RemoveRight(right):
-            yield FileChange("remove", f"user {user_of(right.principal)}", str(right))
+        case AddRights(rights) | RemoveRights(rights):
+            action: Literal["add", "remove"] = "add" if isinstance(step, AddRights) else "remove"
+            for right in sorted(rights):
+                yield FileChange(action, f"user {user_of(right.principal)}", str(right))
         case AlterQuotas(owner, quotas, former):
             yield from _of_values(str(owner), quotas, former)
         case CreateUser(name, mechanism):

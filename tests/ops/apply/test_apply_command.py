@@ -9,22 +9,30 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from raftlog import Admin, ClientError, InvalidArgument
+from raftlog.base.codes import Code
+from raftlog.base.dead_letters import NEW_TOPIC_CONFIGS
 from raftlog.base.ids import AUTOMATIC_MINIMUM_CONFIG
 from raftlog.base.text.properties import parse_conf
 from raftlog.clients.admin import users
-from raftlog.clients.connection.errors import NoAnswer
+from raftlog.clients.admin.queries.topics import create_partitions
+from raftlog.clients.connection.errors import NoAnswer, Refused
+from raftlog.clients.connection.session import Session
 from raftlog.node.core.decision import Decision
 from raftlog.node.core.metadata.records import RESOURCE_TOPIC, ConfigRecord
+from raftlog.ops.apply import run
 from raftlog.ops.apply.definition import Definition, Topic
 from raftlog.ops.apply.diff import ClusterState, compare
 from raftlog.ops.apply.file_parser import parse_file
 from raftlog.ops.apply.steps import CreateTopic, changes_of
 from raftlog.ops.chaos.options import make_options
 from raftlog.ops.chaos.run import ChaosRun
+from raftlog.ops.local.security.client_files import FileLogin
+from raftlog.ops.local.security.login_files import login_text
 from raftlog.pipelines.job_state.owners import Pipeline, Role
 from raftlog.testing import Cluster
 from raftlog.testing.resetting import change_metadata
@@ -71,6 +79,7 @@ def apply(text: str, *options: str, status: int = 0) -> str:
 def test_the_guide_is_applied_once_and_drift_has_its_status(admin: Admin) -> None:
     text = example_of("apply.md")
     assert "+ topic orders: partitions=6, retention.ms=30d" in apply(text, "--check", status=5)
+    assert "Use --check" in apply(text, "--dry-run", status=2)
     assert admin.list_topics() == []
     assert "billing logs in with" in apply(text)
     assert "is as cluster.toml says" in apply(text)
@@ -121,6 +130,120 @@ def test_the_topic_of_a_job_keeps_its_configs_without_consent(
     monkeypatch.setattr(Pipeline, "topics", {"totals": Role("sql", job="sums")})
     assert "job sums writes topic totals" in apply("[topics.totals]", status=2)
     apply("[topics.totals]\ncleanup.policy = 'compact'\nsegment.bytes = '1GiB'")
+
+
+def test_a_topic_keeps_taking_dead_letters_without_consent(admin: Admin) -> None:
+    admin.create_topic("dlq.mail", configs=NEW_TOPIC_CONFIGS)
+    assert "takes dead letters" in apply("[topics.'dlq.mail']\nretention.ms = '90d'", status=2)
+    apply(admin.export().replace("retention.ms = -1", "retention.ms = '90d'"))
+
+
+def test_a_throttled_step_is_repeated_and_writers_are_awaited_once(
+    admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admin.create_topics(["a", "b"], partitions=1)
+    refused: set[bool] = set()
+    waits: list[None] = []
+
+    def throttled(*arguments: Any, validate_only: bool) -> object:
+        if validate_only not in refused:
+            refused.add(validate_only)
+            raise Refused(Code.THROTTLING_QUOTA_EXCEEDED, "too fast")
+        return create_partitions(*arguments, validate_only=validate_only)
+
+    monkeypatch.setattr(run, "THROTTLED_PAUSE_S", 0)
+    monkeypatch.setattr(run, "create_partitions", throttled)
+    monkeypatch.setattr(run, "wait_for_writers", lambda: waits.append(None))
+    assert "made 2 changes" in apply("[topics]\na.partitions = 2\nb.partitions = 2")
+    assert len(waits) == 1
+
+
+def test_a_run_that_fails_names_the_logins_that_it_has_made(admin: Admin) -> None:
+    too_long_for_a_file = "b" * 300
+    assert "a.properties" in apply(f"[users.a]\n[users.{too_long_for_a_file}]", status=1)
+    # The password is not pending any longer, so it can't come back.
+    admin.delete_user("a")
+    assert "delete its old client files" in apply("[users.a]", status=1)
+
+
+def test_a_login_that_the_cluster_never_got_is_not_announced(
+    admin: Admin, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(users, "_alter", mock.Mock(side_effect=NoAnswer("no answer")))
+        apply("[users.a]", status=3)
+    admin.set_password("a", password="another")
+    printed = apply("[users.a]")
+    assert "an interrupted run" in printed
+    assert "logs in with" not in printed
+    assert "an interrupted run" not in apply("[users.a]")
+
+
+@pytest.mark.parametrize("protocol", ["SSL", "PLAINTEXT"])
+def test_a_new_login_uses_sasl_even_if_its_maker_does_not(protocol: str) -> None:
+    session = Session("127.0.0.1:1", inline_config={"security.protocol": protocol})
+    text = login_text(session, Path("a.conf"), FileLogin("a", "pw", "SCRAM-SHA-512"))
+    assert f"security.protocol=SASL_{protocol}\n" in text
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "asks"),
+    [("*", "10.0.0.9", True), ("10.0.0.8", "10.0.0.9", True), ("10.0.0.9", "*", False)],
+)
+def test_fewer_hosts_for_the_own_user_need_consent(before: str, after: str, asks: bool) -> None:
+    old, new = (
+        parse_file(f"[users.ci]\nallow.all = {{ cluster = true, host = '{host}' }}", "")
+        for host in (before, after)
+    )
+    risks = compare(new, ClusterState(definition=old.definition, own_user="ci")).risks
+    assert any("only from 10.0.0.9" in risk for risk in risks) == asks
+
+
+def test_an_administrator_without_rights_stays_one_where_all_is_open(tmp_path: Path) -> None:
+    with (
+        Cluster(1, SETTINGS | {"allow.everyone.if.no.acl.found": "true"}) as kit,
+        log_in(kit, tmp_path, "root", "pw", "PLAIN") as root,
+    ):
+        root.set_password("ci", password="pw")
+        others = "[topics.t]\n[users.audit]\nallow.describe.cluster = true\ndeny.all.topic = 't'\n"
+        with log_in(kit, tmp_path, "ci", "pw") as ci:
+            FILE.write_text(others)
+            with pytest.raises(ClientError, match="would lose the right"):
+                ci.apply(FILE, force=True)
+            FILE.write_text(others + "[users.ci]\nallow.all = { cluster = true, topic = '*' }")
+            with pytest.raises(ClientError, match="first right on the cluster"):
+                ci.apply(FILE)
+            ci.apply(FILE, force=True)
+            assert not ci.apply(FILE).differs
+
+        # A super user needs no right, so it may give one up.
+        root.create_acls("root", operations="all", cluster=True)
+        FILE.write_text("[users.root]\npassword = false")
+        assert root.apply(FILE, force=True).differs
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("[users.ANONYMOUS]", []),
+        (
+            "[users.a]\nallow.read.group = 'g*'",
+            ["+ user a: allow read on group g*", "- user a: allow read on group g* (literal)"],
+        ),
+    ],
+)
+def test_what_is_shown_for_users(text: str, expected: list[str]) -> None:
+    present = parse_file("[users.a]\nallow.read = { group = 'g*', pattern = 'literal' }", "")
+    steps = compare(parse_file(text, ""), ClusterState(definition=present.definition)).steps
+    assert [str(change) for step in steps for change in changes_of(step)] == expected
+
+
+def test_a_mechanism_that_an_existing_user_lacks_is_noted(admin: Admin) -> None:
+    admin.set_password("a", password="pw")
+    text = "[users.a]\nmechanism = 'SCRAM-SHA-256'"
+    assert "has no password for SCRAM-SHA-256" in apply(text)
+    run_here("users", "set", "a", "--mechanism", "SCRAM-SHA-256", stdin="other\n")
+    assert "has no password" not in apply(text)
 
 
 def test_a_refusal_comes_before_the_first_change(admin: Admin) -> None:
@@ -174,7 +297,7 @@ def test_a_password_is_on_disk_first_and_is_used_again(
 
     # The password of a deleted user never comes back.
     admin.delete_user("a")
-    assert "delete it" in apply("[users.a]", "--logins", "logins", status=1)
+    assert "delete its old client files" in apply("[users.a]", "--logins", "logins", status=1)
     config.unlink()
     config.with_suffix(".conf").unlink()
     apply("[users.a]", "--logins", "logins")
@@ -192,6 +315,18 @@ def test_users_set_asks_before_it_replaces_a_password(admin: Admin) -> None:
     run_here("topics", "list", "--client-config", "a.conf")
     run_here("users", "set", "a", "--yes", stdin="new\n")
     run_here("topics", "list", "--client-config", "a.conf", status=1)
+
+
+def test_users_set_points_out_a_new_user_with_a_similar_name(admin: Admin) -> None:
+    admin.set_password("billing", password="pw")
+    printed = "".join(run_here("users", "set", "biling", "--out", "b.conf"))
+    assert "close to billing" in printed
+    assert "the new user biling" in printed
+
+
+def test_an_export_creates_no_super_user(admin: Admin) -> None:
+    admin.set_password("root", password="pw")
+    assert "root" not in admin.export()
 
 
 class Billing:

@@ -38,9 +38,11 @@ def example_of(page: str) -> str:
         ("[topics.a]\nmirror.source = 'x'", "leave it out"),
         ("[topics.ref.planes]", '[topics."ref.planes"]'),
         ("[topics.ref.planes]\npartitions = 1", '[topics."ref.planes"]'),
+        ("[ips]\n10.0.0.9 = { connection_creation_rate = 2 }", '[ips."10.0.0.9"]'),
         ("[topics.'a b']", "Topic name is invalid"),
         ("[topics.a_b]\n[topics.'a.b']", "line 2: topic a.b collides with a_b"),
         ("[topics.__consumer_offsets]", "internal state"),
+        ("[topics.__cluster_metadata]", "internal state"),
         ("[topics.'_jobs.x']", "internal state"),
         ("[users.first.last]", '[users."first.last"]'),
         ("[users.'User:a']", "write the name alone: 'a'"),
@@ -65,6 +67,19 @@ def test_a_mistake_is_named_with_its_line(text: str, expected: str) -> None:
         parse_file(text, "c.toml")
     assert expected in str(raised.value)
     assert len(str(raised.value).splitlines()) == 1
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "message.timestamp.difference.max.ms",
+        "message.format.version",
+        "message.downconversion.enable",
+        "confluent.value.schema.validation",
+    ],
+)
+def test_a_config_of_other_clusters_is_left_to_them(name: str) -> None:
+    assert parse_file(f"[topics.a]\n{name} = 1", "").definition.topics["a"].configs == {name: "1"}
 
 
 def test_all_mistakes_are_named_but_no_password() -> None:

@@ -23,14 +23,14 @@ from raftlog.ops.apply.file_writer import file_text
 from raftlog.testing import Cluster
 from tests.clients.admin.test_access import SETTINGS, log_in
 
-TOPICS = ("orders", "ref.planes", "x")
-USERS = ("anna", "CN=b.c d", "a:b", '"/..\\é', "*")
+TOPICS = ("orders", "ref.planes", "__debezium-heartbeat.x")
+USERS = ("anna", "CN=b.c d,OU=e", "a:b", '"/..\\é', "*")
 CONFIGS = {
     "retention.ms": ("-1", "86400000", "90001"),
     "retention.bytes": ("1073741824", "5000000"),
     "cleanup.policy": ("compact", "delete", "compact,delete"),
     "min.insync.replicas": ("1", "2"),
-    "min.cleanable.dirty.ratio": ("0.5", "0.25"),
+    "min.cleanable.dirty.ratio": ("0.5", "1e-05"),
     "preallocate": ("true", "false"),
 }
 QUOTAS = {"producer_byte_rate": (1024, 1_000_001), "request_percentage": (12.5, 200)}
@@ -97,7 +97,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster,
     with (
         Cluster(1, SETTINGS) as cluster,
         log_in(cluster, tmp_path_factory.mktemp("root"), "root", "pw", "PLAIN") as admin,
-        mock.patch("raftlog.pipelines.job_state.partitions.wait_for_writers"),
+        mock.patch("raftlog.ops.apply.run.wait_for_writers"),
     ):
         yield cluster, admin
 

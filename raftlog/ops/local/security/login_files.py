@@ -164,9 +164,10 @@ def _connection(session: Session, path: Path) -> dict[str, str]:
     if session.config is not None:
         own = read_client_properties(session.config)
     trust = _trust_of_librdkafka(own, path) if is_for_librdkafka(path) else _trust_of_java(own)
+    is_encrypted = "SSL" in own.get("security.protocol", "").upper()
     return {
         "bootstrap.servers": servers_text(session.servers),
-        "security.protocol": own.get("security.protocol", "SASL_PLAINTEXT"),
+        "security.protocol": "SASL_SSL" if is_encrypted else "SASL_PLAINTEXT",
         **trust,
     }
 
