@@ -48,6 +48,7 @@ class ClientQuotas:
         self._burst_s = burst_s
         self._request_pause_s = request_pause_s
         self._quotas: Mapping[QuotaEntity, Mapping[str, float]] = {}
+        self._connection_rates: dict[str | None, float] = {}  # By address. None is the default.
         self._buckets: dict[_BucketKey, TokenBucket] = {}
         self._clients: dict[tuple[str, str], ClientLimits] = {}
         self.limits_clients = False
@@ -57,7 +58,13 @@ class ClientQuotas:
         """Use these quotas from now on. Balances of unchanged quotas stay."""
         self._quotas = quotas
         self._clients.clear()
-        self.limits_connections = any(IP in dict(entity) for entity in quotas)
+        self._connection_rates = {
+            _one_spelling(name): values[QuotaKey.CONNECTION]
+            for entity, values in quotas.items()
+            for kind, name in entity
+            if kind == IP and QuotaKey.CONNECTION in values
+        }
+        self.limits_connections = bool(self._connection_rates)
         self.limits_clients = any(IP not in dict(entity) for entity in quotas)
 
     def of_client(self, user: str, client_id: str, *, now_ms: int) -> ClientLimits:
@@ -72,11 +79,11 @@ class ClientQuotas:
 
     def of_address(self, address: str, *, now_ms: int) -> TokenBucket | None:
         """Return the balance for new connections from an address."""
-        for entity in (((IP, address),), ((IP, None),)):
-            rate = self._quotas.get(entity, {}).get(QuotaKey.CONNECTION)
-            if rate is not None:
-                return self._bucket((QuotaKey.CONNECTION, None, address), rate, now_ms)
-        return None
+        rates = self._connection_rates
+        rate = rates.get(_one_spelling(address), rates.get(None))
+        if rate is None:
+            return None
+        return self._bucket((QuotaKey.CONNECTION, None, address), rate, now_ms)
 
     def _find(self, key: QuotaKey, user: str, client_id: str, now_ms: int) -> TokenBucket | None:
         for entity in _entities(user, client_id):
@@ -119,3 +126,16 @@ def _entities(user: str, client_id: str) -> Iterator[QuotaEntity]:
         yield ((USER, owner),)
     yield ((CLIENT_ID, client_id),)
     yield ((CLIENT_ID, None),)
+
+
+def _one_spelling(address: str | None) -> str | None:
+    """Return the same string for `::1` and `0:0:0:0:0:0:0:1`."""
+    if address is None or ":" not in address:
+        return address
+    from ipaddress import IPv6Address  # Its import takes time, and few nodes need it.
+
+    try:
+        parsed = IPv6Address(address)
+    except ValueError:  # A controller of Apache Kafka may have stored it.
+        return address
+    return str(parsed.ipv4_mapped or parsed)

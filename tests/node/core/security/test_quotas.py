@@ -188,3 +188,19 @@ def test_invalid_quotas_are_refused(
     assert answer["error_code"] is ErrorCode.invalid_request
     assert problem in answer["error_message"]
     assert not image.quotas
+
+
+@pytest.mark.parametrize(
+    "spellings",
+    [
+        ("::1", "0:0:0:0:0:0:0:1"),
+        ("2001:DB8::1", "2001:db8:0:0:0:0:0:1"),
+        ("::ffff:10.0.0.1", "10.0.0.1"),
+    ],
+)
+def test_an_address_has_its_quota_in_any_spelling(spellings: tuple[str, str]) -> None:
+    for stored, connecting in (spellings, spellings[::-1]):
+        made = ClientQuotas(burst_s=1, request_pause_s=1)
+        made.follow({(("ip", stored),): {QuotaKey.CONNECTION: 5}})
+        assert made.of_address(connecting, now_ms=0).rate == 5
+        assert made.of_address("::2", now_ms=0) is None
