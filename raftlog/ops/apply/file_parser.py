@@ -190,10 +190,22 @@ class _Parser:
                     counts[key] = _count(key, value)
                 else:
                     _check_config_name(key, value, topic=name)
+                    self._check_section(name, table, place)
                     configs |= config_texts({key: value})
         self._topics[name] = Topic(
             counts.get("partitions"), counts.get("replication-factor"), configs
         )
+
+    def _check_section(self, topic: str, table: Any, place: KeyPath) -> None:
+        """`retention.ms` under `[topics.user.delete]` is not meant as `delete.retention.ms`."""
+        outer = place[:3]
+        if outer == place:
+            return
+        first = (*outer, next(iter(table[outer[-1]])))
+        if self._key_lines[first] != self._key_lines[outer]:  # A dotted key is on one line.
+            name = f"{topic}.{outer[-1]}"
+            advice = QUOTE_DOTS.format(section="topics", name=name)
+            raise InvalidArgument(f"the section {name} is ambiguous; {advice}")
 
     def _flattened(self, table: object, path: KeyPath) -> Iterator[tuple[str, Any, KeyPath]]:
         """For TOML, a name such as `retention.ms` is a table in a table."""

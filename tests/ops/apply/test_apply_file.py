@@ -36,6 +36,7 @@ def example_of(page: str) -> str:
         ("[topics.a]\nretention.ms = 2027-01-01", "line 2: retention.ms:"),
         ("[topics.a]\nretention.ms = 1\n'retention.ms' = 2", "line 3: retention.ms is given twice"),
         ("[topics.a]\nmirror.source = 'x'", "leave it out"),
+        ('[topics.user.delete]\nretention.ms = "1d"', '[topics."user.delete"]'),
         ("[topics.ref.planes]", '[topics."ref.planes"]'),
         ("[topics.ref.planes]\npartitions = 1", '[topics."ref.planes"]'),
         ("[ips]\n10.0.0.9 = { connection_creation_rate = 2 }", '[ips."10.0.0.9"]'),
