@@ -126,6 +126,9 @@ def test_the_disk_may_fill_at_any_write(
             await until(lambda: broker.log("new") and not broker.logs.directories[0].is_full)
             assert await write_and_roll(broker, "e") == ["e"]
             kept.append("e")
+            # A refusal may still be on its way from a thread. These wait for that write.
+            await broker.log().flush()
+            await broker.logs.checkpoint_recovery_points()
             assert not broker.disk_failures
         await (broker.kill() if end == "kill" else broker.close())
 
