@@ -53,7 +53,7 @@ from raftlog.clients.records.dead_letters.admin import Retried
 from raftlog.clients.records.record import ConsumedRecord, Content, JobRecord, Record, Structured
 from raftlog.clients.records.record_file import RecordFile
 from raftlog.clients.records.record_reader.iterator import RecordIterator
-from raftlog.node.core.stop_rule import StopCost
+from raftlog.node.core.stop_rule import CostKind, StopCost
 from raftlog.ops.apply.run import Applied
 from raftlog.ops.apply.steps import FileChange
 from raftlog.ops.doctor.findings import Diagnosis, Finding, Fix, Level, SkippedCheck
@@ -82,6 +82,7 @@ __all__ = [
     "ConfigValue",
     "ConsumedRecord",
     "Content",
+    "CostKind",
     "Credential",
     "Damage",
     "Destination",
