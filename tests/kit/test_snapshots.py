@@ -99,10 +99,10 @@ def test_a_new_controller_does_not_create_the_topics_again(
     right = Controller.submit
     is_replaced = False
 
-    async def submit(controller: Controller, decide: Any, *, at_once: bool) -> Any:
+    async def submit(controller: Controller, decide: Any, **options: Any) -> Any:
         """The first decision takes effect, but the controller is replaced before it answers."""
         nonlocal is_replaced
-        reply = await right(controller, decide, at_once=at_once)
+        reply = await right(controller, decide, **options)
         if not is_replaced:
             is_replaced = True
             raise NotController("leadership was lost")
@@ -112,8 +112,8 @@ def test_a_new_controller_does_not_create_the_topics_again(
         monkeypatch.setattr(
             Controller,
             "submit",
-            lambda self, decide, at_once=False: (submit if at_once else right)(
-                self, decide, at_once=at_once
+            lambda self, decide, at_once=False, by=None: (submit if at_once else right)(
+                self, decide, at_once=at_once, by=by
             ),
         )
         cluster.load(snapshot)

@@ -165,7 +165,7 @@ def test_the_exporter_asks_for_a_password_and_is_no_administrator(tmp_path: Path
         text=True,
     )
     assert commands.splitlines() == [
-        "users set raftlog-exporter",
+        "users set raftlog-exporter --yes",
         "acls allow raftlog-exporter describe describe-configs --cluster --topic * --group *",
         "acls allow raftlog-exporter read --topic _jobs.* --topic _gaps.*",
     ]
