@@ -70,7 +70,7 @@ class _Scanner:
     def __init__(self, text: str) -> None:
         self._tokens = _tokens(text)
         self._lines: dict[KeyPath, int] = {}
-        self._table_counts: Counter[KeyPath] = Counter()  # Of each [[array of tables]].
+        self._table_counts: Counter[KeyPath] = Counter()  # The length of each array of tables.
         self._token, self._line = next(self._tokens, (_END, 0))
 
     def scan(self) -> dict[KeyPath, int]:

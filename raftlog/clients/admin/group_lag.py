@@ -24,7 +24,7 @@ def summaries_with_lag(brokers: Brokers, groups: Sequence[GroupSummary]) -> list
     commits = commits_by_group(
         brokers, {group.name: group.coordinator for group in groups if group.type != SHARE}
     )
-    errors: dict[str, ClientError] = {}  # Of the share groups with partitions that are left out.
+    errors: dict[str, ClientError] = {}  # The share groups that lack some partitions.
     shared = share_offsets(
         brokers, [group.name for group in groups if group.type == SHARE], errors=errors
     )

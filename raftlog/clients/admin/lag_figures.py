@@ -48,7 +48,9 @@ class Lag(NamedTuple):
 def lag_of(found: GroupSummary | Sequence[GroupPartition]) -> Lag:
     """Return the lag of a group in a list, or in some of its partitions."""
     if isinstance(found, GroupSummary):
-        least, most, is_bounded = found.lag or 0, found.lag_max, found.is_lag_bounded
+        least = found.lag or 0
+        most = found.lag_max
+        is_bounded = found.is_lag_bounded
     else:
         known = [each.lag_max for each in found if each.lag_max is not None]
         least = sum(each.lag or 0 for each in found)

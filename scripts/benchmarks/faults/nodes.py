@@ -60,7 +60,7 @@ class DeviceEvidence:
 
 
 class RaftlogNodes(ChaosCluster):
-    """The engine's disk faults reach only Python. So both systems get imitated devices instead."""
+    """Chaos can't inject disk faults into a JVM, so both systems use simulated devices."""
 
     disks: dict[int, Any]
 

@@ -48,7 +48,7 @@ SECONDS_MIN: Final = 5
 # By row and system. A trial that has failed is missing.
 type Results = Mapping[tuple[str, str], Figures]
 
-_batch: Batch  # That of a worker process.
+_batch: Batch  # The batch to which this worker process belongs.
 
 
 def path_of(row: str) -> Path:

@@ -108,7 +108,7 @@ class Load(threading.Thread):
         self.consumer = Consumer(settings | {"group.id": "g", "auto.offset.reset": "earliest"})
         self.is_over = threading.Event()
         self.sent_count = 0
-        self.latencies_s: dict[bytes, float] = {}  # Of the acknowledged records.
+        self.latencies_s: dict[bytes, float] = {}  # Only acknowledged records have one.
         self.received: set[bytes] = set()
         self.errors: list[object] = []
 

@@ -34,7 +34,7 @@ from raftlog.node.core.metadata.image import MetadataImage
 from raftlog.node.network.connection import RequestContext
 
 CREATE_TIMEOUT_MS: Final = 10_000
-CREATE_VERSION: Final = 7  # Of CreateTopics. Every controller of raftlog and KRaft has it.
+CREATE_VERSION: Final = 7  # Every controller supports this version of CreateTopics.
 LEADERS_WAIT_MS: Final = 2_000  # Longest wait of FindCoordinator for an internal topic.
 # Longest wait for brokers that have not registered yet, before an internal topic is created.
 BROKERS_WAIT_MS: Final = 5_000
