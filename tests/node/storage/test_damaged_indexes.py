@@ -7,7 +7,17 @@ import zlib
 from collections.abc import Callable
 
 import pytest
-from storage_helpers import T0, ManualClock, append, batch, config_of, new_log, open_log, run
+from storage_helpers import (
+    T0,
+    ManualClock,
+    append,
+    batch,
+    config_of,
+    forget_seals,
+    new_log,
+    open_log,
+    run,
+)
 
 from raftlog.base.errors import RecordsDamaged
 from raftlog.base.protocol.batches import iterate_headers, parse_header
@@ -58,8 +68,10 @@ TIMES = ANY | {
     "later offsets": entries(lambda time_ms, offset: (time_ms, offset + 7), ">qi"),
 }
 
+STATES = {"sealed": {}, "unsealed": {"is_sealed": False}, "active": {"is_rolled": False}}
 
-def damaged(suffix: str, damage: Damage, *, is_rolled: bool = True) -> Log:
+
+def damaged(suffix: str, damage: Damage, *, is_rolled: bool = True, is_sealed: bool = True) -> Log:
     files = MemoryFiles()
     config = {"index_interval_bytes": 0, "retention_ms": 1000}
     log = new_log(files, **config)
@@ -70,6 +82,8 @@ def damaged(suffix: str, damage: Damage, *, is_rolled: bool = True) -> Log:
         append(log, batch(b"x" * 100, timestamp_ms=T0 + COUNT))
     run(log.close())
     files.replace(FIRST + suffix, damage(files.read(FIRST + suffix)))
+    if not is_sealed:  # Then the largest timestamp is not stored either.
+        forget_seals(files)
     return open_log(files, config=config_of(**config), clean_shutdown=True)
 
 
@@ -127,10 +141,10 @@ def test_no_aborted_transaction_of_a_read_is_left_out(name: str) -> None:
 
 
 @pytest.mark.parametrize("is_prepared", [True, False], ids="is_prepared={}".format)
-@pytest.mark.parametrize("is_rolled", [True, False], ids="is_rolled={}".format)
+@pytest.mark.parametrize("state", STATES)
 @pytest.mark.parametrize("name", TIMES)
-def test_retention_deletes_no_young_records(name: str, is_rolled: bool, is_prepared: bool) -> None:
-    log = damaged(".timeindex", TIMES[name], is_rolled=is_rolled)
+def test_retention_deletes_no_young_records(name: str, state: str, is_prepared: bool) -> None:
+    log = damaged(".timeindex", TIMES[name], **STATES[state])
     for now_ms, count in ((T0 + 1000 + COUNT - 1, 0), (T0 + 1000 + COUNT, 1)):
         if is_prepared:
             run(log.segments.check_expired(now_ms))
@@ -141,7 +155,7 @@ def test_retention_deletes_no_young_records(name: str, is_rolled: bool, is_prepa
 @pytest.mark.parametrize("name", ["zeros", "cut", "earlier times"])
 @pytest.mark.parametrize("offset", [0, COUNT - 1], ids="offset={}".format)
 def test_a_segment_whose_age_is_not_proven_expires_by_its_last_write(name, offset) -> None:
-    log = damaged(".timeindex", TIMES[name], is_rolled=True)
+    log = damaged(".timeindex", TIMES[name], is_sealed=False)
     files = log._directory.files
     files._names[f"{FIRST}.log"].content[(offset + 1) * SIZE - 1] ^= 1
     files.set_modified_ms(f"{FIRST}.log", T0 + COUNT - 1)
@@ -150,17 +164,19 @@ def test_a_segment_whose_age_is_not_proven_expires_by_its_last_write(name, offse
         assert log.delete_old_segments(now_ms, COUNT) == count
 
 
-@pytest.mark.parametrize("is_rolled", [True, False], ids="is_rolled={}".format)
+@pytest.mark.parametrize("state", STATES)
 @pytest.mark.parametrize("name", TIMES)
 def test_a_search_by_time_skips_no_records(
-    name: str, is_rolled: bool, caplog: pytest.LogCaptureFixture
+    name: str, state: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    log = damaged(".timeindex", TIMES[name], is_rolled=is_rolled)
+    log = damaged(".timeindex", TIMES[name], **STATES[state])
     for offset in range(COUNT):
         assert run(offset_for_timestamp(log, T0 + offset)) == (T0 + offset, offset, 0)
-    assert len(caplog.records) == (name != "intact")
-    log = damaged(".timeindex", TIMES[name], is_rolled=is_rolled)
-    last = COUNT - 1 + is_rolled
+    # With a stored largest timestamp, only a scrub notices that entries are missing.
+    is_unnoticed = name == "intact" or (state == "sealed" and name in ANY)
+    assert len(caplog.records) == (not is_unnoticed)
+    log = damaged(".timeindex", TIMES[name], **STATES[state])
+    last = COUNT - (state == "active")
     assert run(offset_of_max_timestamp(log)) == (T0 + last, last, 0)
 
 
@@ -221,6 +237,7 @@ def test_retention_reads_no_segment_that_was_not_checked_before(
         append(log, batch(timestamp_ms=timestamp_ms))
         log.roll()
     run(log.close())
+    forget_seals(files)
     log = open_log(files, config=config_of(retention_ms=1000), clean_shutdown=True)
     log.advance_log_start(1)
     for module in (segment, segment_checks):

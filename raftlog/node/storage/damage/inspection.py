@@ -24,7 +24,7 @@ from raftlog.node.storage.segments.indexes import (
 )
 from raftlog.node.storage.segments.markers import end_marker
 from raftlog.node.storage.segments.old_formats import OLD_FORMAT_REASON, has_old_format
-from raftlog.node.storage.segments.segment_checksums import Seal, with_gap
+from raftlog.node.storage.segments.segment_checksums import Newest, Seal, with_gap
 from raftlog.node.storage.segments.segment_reader import SegmentReader
 
 CHUNK_BYTES: Final = 1024 * 1024
@@ -102,6 +102,8 @@ class Inspection:
     are_epochs_wrong: bool = False  # The log's epoch cache is wrong, and the batches are right.
     # The longest distance between two entries of the offset index, not counting its last batch.
     longest_unindexed_bytes: int = 0
+    # None if the indexes were not checked, or if a header understates the times of its records.
+    newest: Newest | None = None
 
     @property
     def reason(self) -> str:
@@ -359,6 +361,8 @@ class _IndexCheck:
         self._indexed_position = 0
         self._last_position = 0
         self._max_timestamp_ms = NO_TIMESTAMP
+        self._max_timestamp_offset = expected.base_offset
+        self._has_understated_times = False
         # The first offset in this segment of each open transaction.
         self._first_offsets: dict[ProducerId, Offset] = {}
         self._aborted_place = 0  # The first `.txnindex` entry whose marker was not seen yet.
@@ -375,6 +379,9 @@ class _IndexCheck:
         self._last_position = position
         if header.max_timestamp_ms > self._max_timestamp_ms:
             self._max_timestamp_ms = header.max_timestamp_ms
+            self._max_timestamp_offset = header.base_offset + header.last_offset_delta
+        if header.max_timestamp_ms < header.base_timestamp_ms:  # Cheaper than the property.
+            self._has_understated_times |= header.understates_time
         while self._time_offset <= header.base_offset + header.last_offset_delta:
             self._result.are_indexes_wrong |= self._time_ms != self._max_timestamp_ms
             self.has_time_entry_in_gap |= self._time_offset < header.base_offset
@@ -436,6 +443,10 @@ class _IndexCheck:
         self._result.is_aborted_wrong |= not is_right
 
     def finish(self, *, size_bytes: int, end_offset: Offset) -> None:
+        if not self._has_understated_times:
+            self._result.newest = Newest(
+                timestamp_ms=self._max_timestamp_ms, offset=self._max_timestamp_offset
+            )
         self._result.are_indexes_wrong |= self.has_entries_left
         expected = self._expected
         aborted = self._indexes.aborted

@@ -630,7 +630,10 @@ class Loader:
         raise SegmentRepaired
 
     def _first_to_recover(self, names: set[str]) -> Generator[None, None, int]:
-        """Return the number of the first segment that needs recovery. Works in slices."""
+        """Return the number of the first segment that needs recovery. Works in slices.
+
+        The segments before it get their aborted transactions and their largest timestamps.
+        """
         for number, segment in enumerate(self.segments):
             if number % SEGMENTS_PER_SLICE == SEGMENTS_PER_SLICE - 1:
                 yield
@@ -655,6 +658,9 @@ class Loader:
                     if not is_torn and not (self.bounds.is_taken_over and segment.seal):
                         self._note_rebuilt(segment.path(ABORTED_INDEX_SUFFIX), error)
                     return number
+            # Apache Kafka may have changed the segment, and has left its checksum file as it was.
+            if not is_active and not self.bounds.is_taken_over:
+                segment.adopt_stored_newest(end_offset=self.segments[number + 1].base_offset)
         return len(self.segments)
 
     # --- producers --------------------------------------------------------------------------------

@@ -351,6 +351,10 @@ class LogChecks(LogState):
         if found.problem is not None or not expected.is_closed:
             return
         segment.ends_early = found.ends_early
+        if found.newest is None:
+            segment.has_understated_times = True
+        elif not found.missing:
+            segment.adopt_newest(found.newest)  # The scrub stores it.
         if (
             segment.seal is None
             or segment.seal.size_bytes < segment.size_bytes  # The original file was put back.

@@ -193,8 +193,8 @@ class ProducerSnapshots:
             is_marked and len(self._offsets) > 1 and self._offsets[-2] > max(bases, default=0)
         )
         older = self._offsets[:-2] if keeps_two else self._offsets[:-1]
-        unused = [offset for offset in older if offset not in bases and not self._is_held(offset)]
-        self._remove(unused)
+        unused = sorted(set(older).difference(bases))
+        self._remove([offset for offset in unused if not self._is_held(offset)])
 
     def are_held_above(self, end_offset: Offset) -> bool:
         return any(self._is_held(offset) for offset in self._offsets if offset > end_offset)

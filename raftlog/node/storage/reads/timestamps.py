@@ -2,6 +2,10 @@
 
 The search does not stop at the high watermark.
 
+Most closed segments have their largest timestamp in memory from the start, out of their checksum
+file. A search passes them without opening a file. The others are checked against their batches
+once, because their time index may be damaged.
+
 The time index is built from the headers of batches. If a header understates the time of its
 records, the index of that segment is not used. Instead, its batches are decoded once, and the
 result stays in memory as `Segment.record_times`.
@@ -11,7 +15,10 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from raftlog.base.environment import Buffer
@@ -19,6 +26,7 @@ from raftlog.base.errors import CorruptMessage, MessageTooLarge, StorageError
 from raftlog.base.ids import NO_TIMESTAMP, LeaderEpoch, Offset
 from raftlog.base.protocol.batches import BatchHeader, iterate_batches
 from raftlog.base.protocol.partial_batches import PlacedRecord, place_records
+from raftlog.base.slices import paced_chunks
 from raftlog.node.storage.log.log import Log
 from raftlog.node.storage.segments.segment import Segment
 from raftlog.node.storage.segments.segment_files import RecordTimes
@@ -28,6 +36,7 @@ from raftlog.node.storage.segments.unpacking import unpack
 READ_BYTES: Final = 64 * 1024
 # So `Segment.record_times` has an entry for about each MiB.
 READS_PER_ENTRY: Final = 16
+SEGMENTS_PER_STEP: Final = 1000  # Passing them takes a fraction of a millisecond.
 
 
 class TimestampOffset(NamedTuple):
@@ -40,10 +49,22 @@ class TimestampOffset(NamedTuple):
 
 async def offset_for_timestamp(log: Log, timestamp_ms: int) -> TimestampOffset | None:
     """Return the first record at or after `timestamp_ms`, or None."""
+    return await _on_unchanged_segments(log, partial(_search, log, timestamp_ms))
+
+
+async def offset_of_max_timestamp(log: Log) -> TimestampOffset | None:
+    """Return the first record with the largest timestamp, or None if the log is empty."""
+    return await _on_unchanged_segments(log, partial(_search_newest, log))
+
+
+async def _on_unchanged_segments(
+    log: Log, search: Callable[[], Awaitable[TimestampOffset | None]]
+) -> TimestampOffset | None:
+    """Repeat a search until no segment is truncated, removed or replaced during it."""
     while True:
         changes = log.segments.changes
         try:
-            found = await _search(log, timestamp_ms)
+            found = await search()
         except StorageError:
             if changes == log.segments.changes:
                 raise
@@ -53,15 +74,40 @@ async def offset_for_timestamp(log: Log, timestamp_ms: int) -> TimestampOffset |
 
 
 async def _search(log: Log, timestamp_ms: int) -> TimestampOffset | None:
-    for segment, end_offset in log.segments.with_ends(log.log_end_offset):
-        newest_ms, _ = await _newest_in(log, segment, end_offset)
-        if segment.is_removed or newest_ms < timestamp_ms:
-            continue
-        start_offset = await _start_for(log, segment, timestamp_ms)
-        found = await _first_record(log, start_offset, timestamp_ms)
+    async for segments in paced_chunks(log.segments.from_offset(0), SEGMENTS_PER_STEP):
+        for segment in segments:
+            newest_ms, _ = _proven_newest(log, segment) or await _newest_in(log, segment)
+            if newest_ms < timestamp_ms or segment.is_removed:
+                continue
+            start_offset = await _start_for(log, segment, timestamp_ms)
+            found = await _first_record(log, segment, start_offset, timestamp_ms)
+            if found is not None:
+                return found
+    return None
+
+
+async def _search_newest(log: Log) -> TimestampOffset | None:
+    """Try the segments in the order of their largest timestamps.
+
+    Such a timestamp is only an upper bound. Its record may be below the log start offset, or
+    compaction may have removed it. The segments where this is the case are read batch by batch.
+    """
+    bounds: list[tuple[int, Offset, Segment]] = []
+    async for segments in paced_chunks(log.segments.from_offset(0), SEGMENTS_PER_STEP):
+        for segment in segments:
+            bound_ms, offset = _proven_newest(log, segment) or await _newest_in(log, segment)
+            bounds.append((bound_ms, offset, segment))
+
+    largest_ms = NO_TIMESTAMP
+    # The sort is stable, so the first of several segments with the same bound comes first.
+    for bound_ms, offset, segment in sorted(bounds, key=itemgetter(0), reverse=True):
+        if bound_ms <= largest_ms:
+            break
+        found = await _first_record(log, segment, offset, bound_ms)
         if found is not None:
             return found
-    return None
+        largest_ms = max(largest_ms, await _largest_undeleted_ms(log, segment))
+    return None if largest_ms == NO_TIMESTAMP else await _search(log, largest_ms)
 
 
 async def _start_for(log: Log, segment: Segment, timestamp_ms: int) -> Offset:
@@ -80,11 +126,18 @@ def _start_by_record_times(segment: Segment, timestamp_ms: int) -> Offset:
     return times[index].start_offset if index < len(times) else segment.base_offset
 
 
-async def _newest_in(log: Log, segment: Segment, end_offset: Offset) -> tuple[int, Offset]:
+def _proven_newest(log: Log, segment: Segment) -> tuple[int, Offset] | None:
+    """Return what `_newest_in` would return, or None if that needs a check."""
+    if segment.is_newest_proven and not segment.is_removed and not log.damage.ranges:
+        return segment.max_timestamp_ms, segment.max_timestamp_offset
+    return None
+
+
+async def _newest_in(log: Log, segment: Segment) -> tuple[int, Offset]:
     """Return a segment's largest timestamp or NO_TIMESTAMP, and an offset to search it from."""
     await log.check_newest(segment)
     if segment.has_understated_times:
-        await _extend_record_times(log, segment, end_offset)
+        await _extend_record_times(log, segment, log.offsets_of(segment).stop)
     if segment.is_removed or not segment.size_bytes:
         return NO_TIMESTAMP, segment.base_offset
     if not segment.has_understated_times:
@@ -119,12 +172,9 @@ async def _times_after(log: Log, last: RecordTimes, end_offset: Offset) -> Recor
     largest_ms = last.largest_ms
     for _ in range(READS_PER_ENTRY):
         start_offset = max(offset, log.local_start_offset)
-        limit = min(end_offset, log.log_end_offset)
-        if start_offset >= limit:
+        data = await _read(log, start_offset, end_offset=end_offset)
+        if not data:
             break
-        data = await log.read_checked(
-            start_offset, size_bytes_max=READ_BYTES, end_offset=limit, minimum_one_batch=True
-        )
         for header, batch in iterate_batches(data):
             batch_ms = await largest_in_batch(log, header, batch, start_offset=start_offset)
             largest_ms = max(largest_ms, batch_ms)
@@ -133,64 +183,31 @@ async def _times_after(log: Log, last: RecordTimes, end_offset: Offset) -> Recor
     return RecordTimes(last.end_offset, offset, largest_ms)
 
 
-async def offset_of_max_timestamp(log: Log) -> TimestampOffset | None:
-    """Return the first record with the largest timestamp, or None if the log is empty."""
-    segments = list(log.segments.with_ends(log.log_end_offset))
-    found = [await _newest_in(log, segment, end_offset) for segment, end_offset in segments]
-    largest_ms, offset = max(found, key=lambda newest: newest[0], default=(NO_TIMESTAMP, 0))
-    if largest_ms == NO_TIMESTAMP:
-        return None
-    record = await _first_record(log, max(offset, log.local_start_offset), largest_ms)
-    return record or await _newest_after_start(log)
-
-
-async def _newest_after_start(log: Log) -> TimestampOffset | None:
-    """Return the record with the largest timestamp, if the one that the index names is gone.
-
-    That record may be below the log start offset, or compaction may have removed it. The segments
-    where this is the case are read batch by batch.
-    """
-    offset = log.local_start_offset
+async def _largest_undeleted_ms(log: Log, segment: Segment) -> int:
+    """Read a segment, and return the largest timestamp from the log start offset on."""
     largest_ms = NO_TIMESTAMP
-    for segment, end_offset in list(log.segments.with_ends(log.log_end_offset)):
-        if segment.base_offset >= offset and segment.size_bytes and not segment.is_removed:
-            newest_ms, newest_offset = await _newest_in(log, segment, end_offset)
-            search_offset = max(newest_offset, log.local_start_offset)
-            # Skip the segment if it has nothing newer, or if its newest record still exists.
-            if newest_ms <= largest_ms or await _first_record(log, search_offset, newest_ms):
-                largest_ms = max(largest_ms, newest_ms)
-                offset = end_offset
-        while (offset := max(offset, log.local_start_offset)) < min(end_offset, log.log_end_offset):
-            data = await log.read_checked(
-                offset,
-                size_bytes_max=READ_BYTES,
-                end_offset=min(end_offset, log.log_end_offset),
-                minimum_one_batch=True,
+    offset = segment.base_offset
+    end_offset = log.offsets_of(segment).stop
+    while data := await _read(log, offset, end_offset=end_offset):
+        for header, batch in iterate_batches(data):
+            batch_ms = await largest_in_batch(
+                log, header, batch, start_offset=log.local_start_offset
             )
-            offset = end_offset
-            for header, batch in iterate_batches(data):
-                batch_ms = await largest_in_batch(
-                    log, header, batch, start_offset=log.local_start_offset
-                )
-                largest_ms = max(largest_ms, batch_ms)
-                offset = header.end_offset
-            await asyncio.sleep(0)
-    return None if largest_ms == NO_TIMESTAMP else await offset_for_timestamp(log, largest_ms)
+            largest_ms = max(largest_ms, batch_ms)
+            offset = header.end_offset
+        await asyncio.sleep(0)
+    return largest_ms
 
 
 async def _first_record(
-    log: Log, start_offset: Offset, timestamp_ms: int
+    log: Log, segment: Segment, start_offset: Offset, timestamp_ms: int
 ) -> TimestampOffset | None:
-    """Return the first record at or after `timestamp_ms`, from the batch at `start_offset` on."""
-    while (start_offset := max(start_offset, log.local_start_offset)) < log.log_end_offset:
-        data = await log.read_checked(
-            start_offset,
-            size_bytes_max=READ_BYTES,
-            end_offset=log.log_end_offset,
-            minimum_one_batch=True,
-        )
-        if not len(data):
-            return None
+    """Return a segment's first record at or after `timestamp_ms`, or None.
+
+    The search begins with the batch at `start_offset`.
+    """
+    end_offset = log.offsets_of(segment).stop
+    while data := await _read(log, start_offset, end_offset=end_offset):
         for header, batch in iterate_batches(data):
             start_offset = header.end_offset
             if not may_reach(header, timestamp_ms):
@@ -203,6 +220,17 @@ async def _first_record(
             await asyncio.sleep(0)
         await asyncio.sleep(0)
     return None
+
+
+async def _read(log: Log, start_offset: Offset, *, end_offset: Offset) -> Buffer:
+    """Return the first batches that the log still has in this range, or nothing."""
+    start_offset = max(start_offset, log.local_start_offset)
+    end_offset = min(end_offset, log.log_end_offset)
+    if start_offset >= end_offset:
+        return b""
+    return await log.read_checked(
+        start_offset, size_bytes_max=READ_BYTES, end_offset=end_offset, minimum_one_batch=True
+    )
 
 
 def may_reach(header: BatchHeader, timestamp_ms: int) -> bool:

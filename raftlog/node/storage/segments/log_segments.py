@@ -85,6 +85,8 @@ class LogSegments:
         self._swapping: Segment | None = None
         # Cache: segments with abort markers. None until needed.
         self._aborting: list[Segment] | None = None
+        # Cache: the size of all segments but the active one. None until needed.
+        self._rolled_bytes: int | None = None
 
     def __len__(self) -> int:
         return len(self._segments)
@@ -96,7 +98,9 @@ class LogSegments:
 
     @property
     def size_bytes(self) -> int:
-        return sum(segment.size_bytes for segment in self._segments)
+        if self._rolled_bytes is None:
+            self._rolled_bytes = sum(segment.size_bytes for segment in self._segments[:-1])
+        return self._rolled_bytes + self.active.size_bytes
 
     def with_ends(self, log_end_offset: Offset) -> list[tuple[Segment, Offset]]:
         """Return each segment with the offset where it ends."""
@@ -216,8 +220,9 @@ class LogSegments:
 
     def add_aborted(self, transaction: AbortedTransaction) -> None:
         """Add a transaction that a marker in the active segment has aborted."""
+        if self._aborting is not None and not len(self.active.aborted):
+            self._aborting.append(self.active)
         self.active.aborted.append(transaction)
-        self._aborting = None
 
     def aborted_between(self, start_offset: Offset, end_offset: Offset) -> list[AbortedTransaction]:
         """Return the aborted transactions that have a batch or their marker between two offsets.
@@ -328,6 +333,7 @@ class LogSegments:
         self._segments.append(segment)
         self._bases.append(segment.base_offset)
         self.active = segment
+        self._rolled_bytes = None
 
     # --- truncating and deleting ------------------------------------------------------------------
 
@@ -437,13 +443,13 @@ class LogSegments:
         segment = self._segments.pop(place)
         del self._bases[place]
         self._forget_read(segment)
-        self._aborting = None
+        self._aborting = self._rolled_bytes = None
         return segment
 
     def _changed(self) -> None:
         self.changes += 1
         self.are_names_synced = False
-        self._aborting = None
+        self._aborting = self._rolled_bytes = None
 
     # --- replacing segments by compacted ones -----------------------------------------------------
 

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from contextlib import closing, suppress
 from typing import Final
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from raftlog.base.environment import Buffer
 from raftlog.base.errors import CorruptMessage, StorageError
@@ -35,7 +35,12 @@ from raftlog.node.storage.segments.indexes import (
 )
 from raftlog.node.storage.segments.scanning import Found, Scan, batches_between, chunks
 from raftlog.node.storage.segments.segment_checks import SEARCH_BYTES, CheckedSegment
-from raftlog.node.storage.segments.segment_checksums import NO_CHECKSUMS, SegmentChecksums, with_gap
+from raftlog.node.storage.segments.segment_checksums import (
+    NO_CHECKSUMS,
+    Newest,
+    SegmentChecksums,
+    with_gap,
+)
 from raftlog.node.storage.segments.segment_files import (
     ABORTED_INDEX_SUFFIX,
     CHECKSUMS_SUFFIX,
@@ -196,7 +201,27 @@ class Segment(CheckedSegment):
             seal=self.seal or (self.seal_at(self.end_offset) if self.gaps_crc else None),
             aborted_crc=self.aborted.checksum(),
             has_empty_batches=self.has_empty_batches or UNSET,
+            newest=self._newest_to_store(),
         )
+
+    def _newest_to_store(self) -> Newest | UnsetType:
+        is_as_sealed = self.seal is not None and self.seal.size_bytes == self.size_bytes
+        if not is_as_sealed or not self.is_newest_proven:
+            return UNSET
+        return Newest(timestamp_ms=self.max_timestamp_ms, offset=self.max_timestamp_offset)
+
+    def adopt_stored_newest(self, *, end_offset: Offset) -> None:
+        """Take the largest timestamp from the checksum file, if the segment is still as sealed."""
+        stored = self._written_checksums
+        if stored is not None and stored.newest is not UNSET and self.is_sealed_at(end_offset):
+            self.adopt_newest(stored.newest)
+
+    def adopt_newest(self, newest: Newest) -> None:
+        """Take the largest timestamp that was found in all batches of this closed segment."""
+        self.max_timestamp_ms = newest.timestamp_ms
+        self.max_timestamp_offset = newest.offset
+        self._is_newest_known = self._is_newest_checked = True
+        self.unconfirmed_end_offset = None
 
     def discard_seal(self) -> None:
         """Forget the seal. That is durable once the directory is synced."""

@@ -363,6 +363,15 @@ class SegmentFiles:
             self._is_newest_known = True
         return self.max_timestamp_ms, self.max_timestamp_offset
 
+    @property
+    def is_newest_proven(self) -> bool:
+        """True if the batches have confirmed `max_timestamp_ms`, and no check of it is left."""
+        return (
+            self._is_newest_checked
+            and not self.has_understated_times
+            and self.unconfirmed_end_offset is None
+        )
+
     def note_times(self, header: BatchHeader) -> None:
         """Remember if a batch of this segment has records that are newer than its header says."""
         if header.understates_time:
