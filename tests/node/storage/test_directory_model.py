@@ -166,6 +166,7 @@ class DirectoryModel:
             epochs.setdefault(header.leader_epoch, header.base_offset)
         assert log.epochs.entries() == list(epochs.items()) or start == end
         del self.records[end:]
+        self.durable_end = max(self.durable_end, log.flusher.synced_offset)
 
 
 @pytest.mark.parametrize("seed", seeds(15, 415, short=0, long=15))

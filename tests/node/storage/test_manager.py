@@ -903,3 +903,52 @@ def test_a_failed_sync_of_many_logs_is_no_clean_stop(
         assert set(
             parse_offsets(files.read("/data/recovery-point-offset-checkpoint").decode()).values()
         ) == {4 if is_clean else 2}
+
+
+@pytest.mark.parametrize("is_failing", [False, True], ids="is_failing={}".format)
+@pytest.mark.parametrize("count", [3, 30])
+def test_one_sync_after_a_kill_makes_all_logs_durable(
+    monkeypatch: pytest.MonkeyPatch, count: int, is_failing: bool
+) -> None:
+    """Otherwise a follower would sync thousands of logs, one by one, before its first fetch."""
+    monkeypatch.setattr(file_systems, "LOGS_SYNCED_EACH_MAX", 1)
+    files = MemoryFiles()
+    names = [TopicPartition("t", index) for index in range(count)]
+
+    async def write() -> None:
+        manager = memory_manager(files)
+        await manager.open(CLUSTER, 1)
+        for name in names:
+            log = manager.create(name, TOPIC_ID, CONFIG)
+            log.append_as_leader(batch(), leader_epoch=1, now_ms=T0)
+        manager.abandon()
+
+    def fail(operation: str, path: str) -> None:
+        if is_failing and (operation, path) == ("sync", "/data"):
+            files.on_operation = None
+            raise StorageError("can't sync /data: input/output error")
+
+    async def start_and_settle() -> set[str]:
+        """Return the logs whose files are used after the start."""
+        files.on_operation = fail
+        manager = memory_manager(files)
+        await manager.open(CLUSTER, 1)
+        paths: list[str] = []
+        files.on_operation = lambda _, path: paths.append(path)
+        for name in names:
+            await manager.create(name, TOPIC_ID, config_of(flush_messages=1)).settle()
+        files.on_operation = None
+        manager.abandon()
+        return {path.split("/")[2] for path in paths if path.startswith("/data/t-")}
+
+    async def check() -> None:
+        manager = memory_manager(files)
+        await manager.open(CLUSTER, 1)
+        found = [(log.topic_id, log.log_end_offset) for log in manager.logs.values()]
+        assert found == [(TOPIC_ID, 1)] * count
+        manager.abandon()
+
+    run(write())
+    assert len(run(start_and_settle())) == (count if is_failing else 0)
+    files.crash(random.Random(count))
+    run(check())

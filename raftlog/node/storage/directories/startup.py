@@ -189,6 +189,7 @@ class Startup:
         self.closed_in: BrokerEpoch = NO_BROKER_EPOCH  # As in `StartupFindings`, so far.
         self._was_closed_cleanly = False
         self._exchanged: list[TopicPartition] = []
+        self._rewritten: list[Log] = []  # A sync of the file system makes all of these durable.
         self._directory = directory
         self._path = directory.path
         self._logs = directory.logs
@@ -318,16 +319,22 @@ class Startup:
             cleaned_offset=self._directory.cleaned_offsets.get(name, 0),
         )
         directory = self._files_of(name)
+        is_synced_later = file_system is not None and file_system.holds(directory.path)
         log = await Log.open(
             directory,
             topic_partition=name,
             config=config,
             clock=self._clock,
             bounds=bounds,
-            is_synced_later=file_system is not None and file_system.holds(directory.path),
+            is_synced_later=is_synced_later,
             identity=identity,
         )
         self._on_opened(log)
+        if is_synced_later:
+            with contextlib.suppress(StorageError):  # Then the log's first sync tries again.
+                if not log.flusher.is_identity_synced:
+                    log.flusher.write_identity()
+                self._rewritten.append(log)
 
         if is_taken_over:
             await log.discard_seals()
@@ -400,7 +407,11 @@ class Startup:
         return identity
 
     async def _sync_recovered(self, file_system: FileSystem) -> None:
-        """Sync all recovered logs with one sync of the file system, instead of two for each log."""
+        """Sync all recovered logs with one sync of the file system, instead of two for each log.
+
+        Recovery has written their unsynced records again, so these are durable afterwards.
+        Otherwise each log would need several more syncs before its replica could fetch.
+        """
         try:
             await file_system.sync_later()
         except StorageError as error:  # Perhaps only another program's write has failed.
@@ -411,6 +422,9 @@ class Startup:
                 ),
                 self._logs.values(),
             )
+        else:
+            for log in self._rewritten:
+                log.flusher.note_all_synced(log.log_end_offset)
 
     def _restore_topic_ids(
         self, tags: Mapping[TopicPartition, str], *, removed: RemovedLogs

@@ -121,6 +121,14 @@ class LogFlusher:
         self.is_identity_synced = False
         self._segments.are_names_synced = False
 
+    def note_all_synced(self, end_offset: Offset) -> None:
+        """Note that a sync of the file system has covered the records, names and topic id.
+
+        The recovery point stays, because the indexes and the leader epochs were not written.
+        """
+        self.is_identity_synced = self._segments.are_names_synced = True
+        self._saved(end_offset)
+
     @property
     def are_epochs_unknown(self) -> bool:
         """True if the file of the leader epochs may be wrong. The next flush writes it."""
