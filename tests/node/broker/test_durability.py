@@ -10,9 +10,12 @@ from replica_harness import TOPIC_ID, batch, brokers
 from test_gathered_produce import Wire, one
 
 from raftlog.base.errors import ErrorCode, StorageError
+from raftlog.base.ids import TopicPartition
+from raftlog.node.broker.replication.follower import leader_fetcher
 from raftlog.node.core.metadata import records as r
 from raftlog.node.server.apis import produce_fast_path, produce_returning_clients
 from raftlog.node.storage.disk.files import OsFile
+from raftlog.node.storage.log.log import Log
 from tests.compiling import needs_source
 from tests.waiting import until
 
@@ -254,5 +257,42 @@ def test_a_held_write_does_not_reach_the_log_of_a_stopped_broker(
             leader.fast_path.finish()  # As at the end of the hold.
             assert not leader.disk_failures
             assert second.answers() == [[(ErrorCode.not_leader_or_follower, -1)]]
+
+    asyncio.run(main())
+
+
+@needs_source
+def test_a_follower_syncs_a_bounded_number_of_logs_at_once(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a crash, all its logs may need a sync before the first fetch."""
+    names = [TopicPartition("t", index) for index in range(10)]
+    running: set[Log] = set()
+    counts: list[int] = []
+    settle = Log.settle
+
+    async def counted(log: Log) -> None:
+        running.add(log)
+        counts.append(len(running))
+        await asyncio.sleep(0)
+        await settle(log)
+        running.remove(log)
+
+    async def main() -> None:
+        async with brokers(tmp_path, 2) as (controller, (leader, follower)):
+            controller.create_topic("t", *[(1, 2)] * len(names))
+            for broker in (leader, follower):
+                await broker.manager.wait_until_created()
+            for name in names:
+                await leader.manager.append(name, batch("a"), acks=-1, timeout_ms=60_000)
+
+            monkeypatch.setattr(leader_fetcher, "PARTITIONS_PER_FETCH_MAX", 3)
+            monkeypatch.setattr(Log, "settle", counted)
+            controller.configure("t", "flush.messages", "1")
+            for name in names:
+                controller.change(name.partition, leader=1)  # A new epoch, so it is fetched anew.
+            await until(lambda: len(counts) >= len(names) and not running)
+            assert max(counts) == 3
+            assert all(follower.logs.get(name).is_settled for name in names)
 
     asyncio.run(main())

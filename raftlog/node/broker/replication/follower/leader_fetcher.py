@@ -518,12 +518,14 @@ class LeaderFetcher:
         """
         async with self._settling:
             while self._unsettled:
-                unsettled = self._unsettled
-                self._unsettled = {}
+                # After a crash there may be thousands, and each sync takes a task and a descriptor.
+                unsettled = list(islice(self._unsettled, PARTITIONS_PER_FETCH_MAX))
+                for followed in unsettled:
+                    del self._unsettled[followed]
                 if self._hosted.has_several_disks:
                     await self._settle_on_good_disks(unsettled)
                 elif len(unsettled) == 1:  # `gather` would create a task.
-                    await self._settle_one(next(iter(unsettled)).partition)
+                    await self._settle_one(unsettled[0].partition)
                 else:
                     await asyncio.gather(
                         *(self._settle_one(followed.partition) for followed in unsettled)
