@@ -140,7 +140,8 @@ class LogReports(OccasionalWork):
                 )
                 if is_in_sync or not (is_candidate or may_be_remembered or is_disk_shared):
                     logs.log_trust.untrusted.discard(name)
-            if partition.may_rely_on_leader and is_one_flush_enough(hosted.image, name):
+            may_rely = is_disk_shared and partition.may_rely_on_leader
+            if may_rely and is_one_flush_enough(hosted.image, name):
                 relying.append(partition)
             elif partition.log.config.flush_messages == 1:
                 partition.stop_relying_on_leader()
@@ -175,8 +176,8 @@ class LogReports(OccasionalWork):
         return {
             name
             for name in self._logs.log_trust.durable
-            if self._is_assigned(name)
-            and name not in self._hosted.by_name
+            if name not in self._hosted.by_name
+            and self._is_assigned(name)
             and self._logs.get(name) is not None
         }
 
