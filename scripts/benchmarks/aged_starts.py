@@ -1,6 +1,7 @@
 """Compare the working tree with a commit by the CPU time of a start with many closed segments.
 
-The segments begin without seals, as Apache Kafka leaves them. A scrub then seals them.
+The segments begin without seals, as Apache Kafka leaves them. A scrub then seals them. After
+the next start, a lookup by time passes all segments of one partition.
 """
 
 from __future__ import annotations
@@ -8,20 +9,25 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Final
 
 from clusters.commit_cluster import CommitCluster
-from clusters.local_cluster import LocalCluster, cpu_s
+from clusters.local_cluster import LocalCluster, cpu_s, wait_until
 
-from benchmarks.aged_data import Amounts, fill
+from benchmarks.aged_data import TOPIC, Amounts, fill
 from benchmarks.aged_probes import TIMEOUT_S, Probe
 from benchmarks.cluster import measure_and_print
 from benchmarks.measures import Measure
 from raftlog import Admin
+from raftlog.base.protocol.apis import ApiKey
 from raftlog.clients.connection.errors import ClientError
+
+LATEST: Final = -1  # In place of a timestamp.
 
 
 def start_s(cluster: LocalCluster) -> float:
@@ -29,6 +35,25 @@ def start_s(cluster: LocalCluster) -> float:
     cluster.start()
     Probe(cluster).wait(Probe.is_ready, "the node to be ready")
     return cpu_s(cluster.nodes[1].process.pid)
+
+
+def lookup_s(cluster: LocalCluster) -> float:
+    """Return the node's CPU time for a lookup of a time after all records of a partition."""
+    with cluster.client() as client:
+        client.timeout_s = TIMEOUT_S
+
+        def is_answered(timestamp_ms: int) -> bool:
+            partitions = [{"partition_index": 0, "timestamp": timestamp_ms}]
+            request = {"replica_id": -1, "topics": [{"name": TOPIC, "partitions": partitions}]}
+            answer = client.request(ApiKey.LIST_OFFSETS, request, version_max=7)
+            return not answer.topics[0].partitions[0].error_code
+
+        wait_until(lambda: is_answered(LATEST), what="a leader", timeout_s=TIMEOUT_S)
+        pid = cluster.nodes[1].process.pid
+        used_s = cpu_s(pid)
+        if not is_answered(time.time_ns() // 1_000_000):
+            raise ClientError("the lookup by time has failed")
+        return cpu_s(pid) - used_s
 
 
 def one_run(kind: type[LocalCluster], amounts: Amounts) -> Iterator[tuple[str, float]]:
@@ -44,6 +69,7 @@ def one_run(kind: type[LocalCluster], amounts: Amounts) -> Iterator[tuple[str, f
         yield "first scrub", cpu_s(cluster.nodes[1].process.pid) - used_s
         cluster.stop()
         yield "start after the scrub", start_s(cluster)
+        yield "then the first lookup by time", lookup_s(cluster)
 
 
 def compare(commit: str, amounts: Amounts, *, runs: int) -> Iterator[Measure]:
@@ -62,8 +88,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/bench starts", description=__doc__)
     parser.add_argument("commit", nargs="?", default="HEAD", help="default: HEAD")
     parser.add_argument("--runs", type=int, default=3, help="samples of each figure (default 3)")
+    parser.add_argument("--partitions", type=int, default=100, help="default 100")
     parser.add_argument(
-        "--partitions", type=int, default=100, help="each has a segment for each week (default 100)"
+        "--segments", type=int, default=52, help="of each partition (default 52, one for each week)"
     )
     parser.add_argument("--json", action="store_true", help="print the samples as JSON")
     options = parser.parse_args()
@@ -71,7 +98,8 @@ def main() -> int:
     amounts = replace(
         Amounts().scaled(0.0005),
         partitions=max(1, options.partitions),
-        segments=52,
+        segments=max(1, options.segments),
+        producer_ids=max(1, options.segments),  # The first partition has a record of each.
         metadata_records=Amounts().metadata_records,
     )
 

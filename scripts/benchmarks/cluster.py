@@ -43,7 +43,7 @@ from benchmarks.comparing import (
     warm,
 )
 from benchmarks.measures import MEBIBYTE, Measure
-from benchmarks.partitions import many_partitions, more_partitions
+from benchmarks.partitions import many_partitions, more_partitions, returning_node
 from benchmarks.shared import pids_of, shared_clusters, stop_shared
 from raftlog.clients.children.processes import kill_processes
 from raftlog.clients.connection.errors import ClientError
@@ -494,6 +494,7 @@ BENCHMARKS: Final[dict[str, Callable[[int], Iterable[Measure]]]] = {
     "failover": alone(failover),
     "partitions": many_partitions,
     "more-partitions": more_partitions,
+    "returning-node": returning_node,
 }
 
 

@@ -1,6 +1,7 @@
 """Measure three nodes with thousands of partitions.
 
-The phases are creation, stop, start, kill -9 and the return of a node.
+The phases are creation, stop, start, kill -9 and the return of a node. `returning_node` measures
+only that return, by CPU time, on nodes that flush.
 
 The benchmark shares the processors with the nodes. Metadata of 10,000 partitions costs both sides
 0.2 s, so it asks for pages instead.
@@ -17,10 +18,11 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any, Final
 
-from clusters.local_cluster import LocalCluster, memory_bytes, wait_until
+from clusters.local_cluster import LocalCluster, cpu_s, flushing, memory_bytes, wait_until
 
 from benchmarks.client import PRODUCE, PRODUCE_VERSION, TIMEOUT_MS, admin_of, one_record
 from benchmarks.measures import MEBIBYTE, Measure
+from raftlog.clients.children.processes import stop_processes
 from raftlog.clients.connection.errors import ClientError
 
 DESCRIBE_TOPIC_PARTITIONS: Final = 75
@@ -43,6 +45,14 @@ ROWS: Final = (
     ("rejoin", "restart of that node to all in sync again", "s", ""),
     ("rewrite", "the same, and each has acknowledged a write", "s", "< 8 s"),
 )
+RETURN_ROWS: Final = (
+    ("stop", "CPU time of a node from its start after a clean stop to all in sync"),
+    ("stop, others", "CPU time of the two others during that return after a clean stop"),
+    ("kill", "CPU time of a node from its start after kill -9 to all in sync"),
+    ("kill, others", "CPU time of the two others during that return after kill -9"),
+)
+# Each question costs a node CPU time, so the measurement of CPU time asks less often.
+RETURN_POLL_S: Final = 0.25
 
 
 def many_partitions(runs: int, *, count: int = MANY_PARTITIONS) -> Iterator[Measure]:
@@ -66,6 +76,21 @@ def many_partitions(runs: int, *, count: int = MANY_PARTITIONS) -> Iterator[Meas
 def more_partitions(runs: int) -> Iterator[Measure]:
     """The same with 10,000 partitions."""
     yield from many_partitions(runs, count=10 * MANY_PARTITIONS)
+
+
+def returning_node(runs: int) -> Iterator[Measure]:
+    """Bring back a node that has missed a write to each of 1,000 and of 10,000 partitions."""
+    for count in (MANY_PARTITIONS, 10 * MANY_PARTITIONS):
+        measures = {
+            key: Measure(f"{count:,} partitions of 3 replicas: {text}", "s")
+            for key, text in RETURN_ROWS
+        }
+        for _ in range(max(1, runs // 3)):
+            with flushing(LocalCluster)(3) as cluster:
+                cluster.start()
+                cluster.wait_ready()
+                ManyPartitions(cluster, count, measures).run_returns()
+        yield from measures.values()
 
 
 def stop_holds_ms(cluster: LocalCluster) -> list[float]:
@@ -137,10 +162,7 @@ class ManyPartitions:
             cluster.kill(victim)
             self.write([first])
             reached("write")
-            self.wait_for_all(
-                lambda partition: partition.leader_id >= 0 and victim not in partition.isr_nodes,
-                "other leaders",
-            )
+            self._wait_until_out(victim)
             reached("failover")
         with self.phase("restart") as reached:
             cluster.start(victim)
@@ -148,6 +170,36 @@ class ManyPartitions:
             reached("rejoin")
             self.write(everything)
             reached("rewrite")
+
+    def run_returns(self) -> None:
+        cluster = self.cluster
+        everything = range(self._count)
+        self._create()
+        self.wait_for_all(is_in_sync, "all replicas to be in sync")
+        controller = cluster.controller()
+        victim = next(node for node in cluster.nodes.values() if node.node_id != controller)
+        for key in ("stop", "kill"):
+            print(f"  return after {key} …", file=sys.stderr, flush=True)
+            self.write(everything)
+            if key == "kill":
+                cluster.kill(victim.node_id)
+            else:
+                stop_processes([victim.process], timeout_s=MANY_TIMEOUT_S)
+            self._wait_until_out(victim.node_id)
+            self.write(everything)
+
+            others = [node.process.pid for node in cluster.nodes.values() if node.running]
+            others_s = sum(map(cpu_s, others))
+            cluster.start(victim.node_id)
+            self.wait_for_all(is_in_sync, "all replicas to be in sync", pause_s=RETURN_POLL_S)
+            self._measures[key].samples.append(cpu_s(victim.process.pid))
+            self._measures[f"{key}, others"].samples.append(sum(map(cpu_s, others)) - others_s)
+
+    def _wait_until_out(self, node_id: int) -> None:
+        self.wait_for_all(
+            lambda partition: partition.leader_id >= 0 and node_id not in partition.isr_nodes,
+            "other leaders",
+        )
 
     def _create(self) -> None:
         with admin_of(self.cluster, timeout_s=MANY_TIMEOUT_S) as admin:
@@ -173,7 +225,9 @@ class ManyPartitions:
         )
         return partitions
 
-    def wait_for_all(self, condition: Callable[[Any], bool], what: str) -> None:
+    def wait_for_all(
+        self, condition: Callable[[Any], bool], what: str, *, pause_s: float = 0.0
+    ) -> None:
         """Wait until each partition has met the condition. Raises ClientError."""
         met = 0
 
@@ -188,6 +242,7 @@ class ManyPartitions:
                 )
                 met += good
                 if not page or good < len(page):
+                    time.sleep(pause_s)
                     return False
                 count = min(2 * count, PAGE_MAX)
             return True
