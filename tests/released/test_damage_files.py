@@ -14,8 +14,8 @@ from raftlog.base.errors import RecordsDamaged
 from raftlog.base.ids import TopicPartition
 from raftlog.node.broker.repair.history import read_history
 from raftlog.node.storage.disk.files import OsFiles
-from raftlog.node.storage.segments.segment_checksums import Seal
-from raftlog.node.storage.side_files import checkpoints
+from raftlog.node.storage.segments.segment_checksums import Newest, Seal, SegmentChecksums
+from raftlog.node.storage.side_files import checked_json, checkpoints
 from raftlog.ops.datadir.dump import Choice, dump
 from tests.node.storage.storage_helpers import open_log, read_all
 
@@ -56,6 +56,15 @@ def test_a_compacted_segment_has_its_layout(tmp_path):
     assert log.segments.holding(0).seal == Seal(size_bytes=1113, end_offset=3, gaps_crc=0)
     assert log.damage.rebuilt == ()
     log.abandon()
+
+
+def test_the_largest_timestamp_beside_a_seal():
+    stored = (
+        b'{"version":1,"layout":{"size_bytes":73,"end_offset":1,"gaps_crc":0},'
+        b'"aborted_crc":0,"newest":{"timestamp_ms":1700000000000,"offset":0}}\ne13079ee\n'
+    )
+    newest = checked_json.decode(stored, SegmentChecksums).newest
+    assert newest == Newest(timestamp_ms=1_700_000_000_000, offset=0)
 
 
 def test_the_history_of_scrubs():

@@ -443,13 +443,15 @@ class LogSegments:
         segment = self._segments.pop(place)
         del self._bases[place]
         self._forget_read(segment)
-        self._aborting = self._rolled_bytes = None
+        self._aborting = None
+        self._rolled_bytes = None
         return segment
 
     def _changed(self) -> None:
         self.changes += 1
         self.are_names_synced = False
-        self._aborting = self._rolled_bytes = None
+        self._aborting = None
+        self._rolled_bytes = None
 
     # --- replacing segments by compacted ones -----------------------------------------------------
 
