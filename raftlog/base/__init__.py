@@ -9,6 +9,7 @@ slices.py        splits long computations so that they do not block the event lo
 dead_letters.py  the name and the configs of a group's dead-letter topic
 environment.py   the interfaces to clock, random numbers, disk, object store and network
 background.py    background tasks, and the handling of their errors
+alarm.py         a cheap timer for the deadlines of requests
 extras.py        optional packages, and the command that installs them
 state_topics.py  the topics that hold state, and the configs that they need
 backoff.py       exponential backoff for retries

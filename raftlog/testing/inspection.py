@@ -42,13 +42,13 @@ from raftlog.base.ids import (
     is_waiting_topic,
 )
 from raftlog.base.protocol.batches import BatchHeader, decode_batch, iterate_batches
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.broker.replication.partitions.read_types import (
     EARLIEST_LOCAL_TIMESTAMP_MS,
     EARLIEST_TIMESTAMP_MS,
     LATEST_TIMESTAMP_MS,
     Fetched,
     FetchLimits,
-    FetchTarget,
     Isolation,
 )
 from raftlog.node.core.coordinators.keys import partition_of

@@ -13,7 +13,8 @@ from unittest import mock
 import pytest
 
 from raftlog.base.ids import GROUP_METADATA_TOPIC
-from raftlog.node.broker.replication.partitions.read_types import FetchLimits, FetchTarget
+from raftlog.base.protocol.fetch import FetchTarget
+from raftlog.node.broker.replication.partitions.read_types import FetchLimits
 from raftlog.node.network.connection import ServerConnection
 from raftlog.node.storage.reads import zero_copy
 from raftlog.testing.simulation import virtual_time

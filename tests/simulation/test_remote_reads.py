@@ -21,6 +21,7 @@ from raftlog.base.protocol.batches import (
     iterate_headers,
     parse_header,
 )
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.base.protocol.messages import ApiKey
 from raftlog.base.protocol.partial_batches import without_records
 from raftlog.node.broker.archive.archived_logs import ArchivedLogs
@@ -33,7 +34,6 @@ from raftlog.node.broker.replication.leader.open_fetch import Fetch
 from raftlog.node.broker.replication.partitions.read_types import (
     Fetched,
     FetchLimits,
-    FetchTarget,
     SessionRequest,
     SessionResponse,
 )

@@ -6,8 +6,10 @@ from the library kio.
 API messages
     messages.py           encodes and decodes a message of any API
     frames.py             splits a byte stream into messages
+    headers.py            the headers of requests and responses
     apis.py               the supported versions of each API
     produce.py            Produce, written by hand for speed
+    produce_templates.py  the same for the requests of a known producer
     lone_produce.py       the same for a client's request with one batch
     fetch.py              Fetch, written by hand for speed
     replica_fetch.py      the Fetch request of a follower

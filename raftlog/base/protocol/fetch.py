@@ -1,7 +1,8 @@
 """Fetch v4-v18 (key 1), parsed and encoded by hand for speed.
 
 Large records are not copied. This is the request path, where each call costs time. So some
-functions are long, and some read a tuple by index.
+functions are long, and some read a tuple by index. `tuple.__new__` is 0.3 µs faster than the
+constructor of a NamedTuple.
 
 With 300 partitions, parsing a request takes 0.13 ms and encoding a response 0.22 ms.
 Source: https://kafka.apache.org/protocol#The_Messages_Fetch, KIP-74, KIP-227, KIP-320, KIP-516,
@@ -34,6 +35,7 @@ from raftlog.base.protocol.primitives import (
     write_size,
     write_tagged_fields,
     write_topic,
+    write_uvarint,
 )
 from raftlog.base.protocol.produce import NodeEndpoint, encode_pair
 
@@ -62,11 +64,15 @@ _REPLICA_STATE: Final = Struct(">iq")  # Replica id, broker epoch.
 _REQUESTED_V4: Final = Struct(">iqi")
 _REQUESTED_V5: Final = Struct(">iqqi")
 _REQUESTED_V9: Final = Struct(">iiqqi")
-_REQUESTED_V12: Final = Struct(">iiqiqi")
+_unpack_requested: Final = Struct(">iiqiqiB").unpack_from  # From v12 on, with its count of tags.
+_REQUESTED_V12_BYTES: Final = 32  # Without that count.
 _RESPONSE: Final = Struct(">hi")  # Error code, session id.
 # A partition in a response: the first four or five fields of `FetchedPartition`.
 _FETCHED_V4: Final = Struct(">ihqq")
 _FETCHED_V5: Final = Struct(">ihqqq")
+# The same from v12 on, then the size of a null or empty list of aborted transactions, and the
+# preferred read replica.
+_pack_fetched: Final = Struct(">ihqqqBi").pack
 _EPOCH_END: Final = Struct(">iq")  # A diverging epoch, and its end offset.
 _END_EPOCH: Final = Struct(">qi")  # A snapshot's end offset, and its epoch.
 _PAIR: Final = Struct(">ii")  # A leader or a partition, and the leader epoch.
@@ -86,15 +92,19 @@ _TAG_LEADER: Final = 1
 _TAG_SNAPSHOT: Final = 2
 
 
-class FetchPartition(NamedTuple):
-    """One partition of a request. The value -1 means that a field is not given."""
+class FetchTarget(NamedTuple):
+    """One partition of a request. The value -1 means that a field is not given.
 
+    `topic` is the topic's id from v13 on, and its name before.
+    """
+
+    topic: Topic
     partition: int
-    leader_epoch: int
     fetch_offset: int
-    last_fetched_epoch: int
-    log_start_offset: int
     size_bytes_max: int
+    leader_epoch: int = -1
+    last_fetched_epoch: int = -1
+    log_start_offset: int = -1
     directory_id: uuid.UUID = NO_UUID
     high_watermark: int = HIGH_WATERMARK_UNKNOWN
 
@@ -104,7 +114,7 @@ class FetchRequest(NamedTuple):
 
     wait_ms_max: int
     size_bytes_min: int
-    topics: Sequence[tuple[Topic, Sequence[FetchPartition]]]
+    topics: Sequence[tuple[Topic, Sequence[FetchTarget]]]
     size_bytes_max: int = 0x7FFFFFFF
     isolation_level: int = 0
     replica_id: int = -1
@@ -153,7 +163,7 @@ def parse_fetch_request(body: memoryview, version: int) -> FetchRequest:
     """
     try:
         count, offset = read_size(body, _topics_at(version), flexible=version >= FLEXIBLE_FROM)
-        topics: list[tuple[Topic, list[FetchPartition]]] = []
+        topics: list[tuple[Topic, list[FetchTarget]]] = []
         offset, _ = _parse_topics(body, offset, version, count, topics, PARTITIONS_PER_REQUEST_MAX)
         return _parse_rest(body, offset, version, topics)
     except UNREADABLE as error:
@@ -166,7 +176,7 @@ def parse_fetch_request_in_steps(
     """As `parse_fetch_request`, but yield after every few topics."""
     try:
         count, offset = read_size(body, _topics_at(version), flexible=version >= FLEXIBLE_FROM)
-        topics: list[tuple[Topic, list[FetchPartition]]] = []
+        topics: list[tuple[Topic, list[FetchTarget]]] = []
         left = PARTITIONS_PER_REQUEST_MAX
         while len(topics) < count:
             some = min(count - len(topics), TOPICS_PER_STEP)
@@ -188,16 +198,18 @@ def _parse_topics(
     offset: int,
     version: int,
     count: int,
-    topics: list[tuple[Topic, list[FetchPartition]]],
+    topics: list[tuple[Topic, list[FetchTarget]]],
     partitions_left: int,
 ) -> tuple[int, int]:
     """Append `count` topics. Return the offset after them, and how many partitions may follow."""
     flexible = version >= FLEXIBLE_FROM
     by_id = version >= TOPIC_IDS_FROM
-    parse_partitions = _parse_partitions_flexible if flexible else _parse_partitions_legacy
     for _ in range(count):
         topic, offset = read_topic(body, offset, by_id=by_id, flexible=flexible)
-        partitions, offset = parse_partitions(body, offset, version)
+        if flexible:
+            partitions, offset = parse_targets(body, offset, topic)
+        else:
+            partitions, offset = _parse_targets_legacy(body, offset, topic, version)
         partitions_left = _count_against_limit(partitions_left, len(partitions))
         topics.append((topic, partitions))
     return offset, partitions_left
@@ -207,7 +219,7 @@ def _parse_rest(
     body: memoryview,
     topics_end: int,
     version: int,
-    topics: list[tuple[Topic, list[FetchPartition]]],
+    topics: list[tuple[Topic, list[FetchTarget]]],
 ) -> FetchRequest:
     """Parse the fields before and after the topics."""
     flexible = version >= FLEXIBLE_FROM
@@ -234,14 +246,14 @@ def _parse_rest(
     if version >= RACKS_FROM:
         rack_id, offset = (read_compact_string if flexible else read_string)(body, offset)
     cluster_id = None
-    if flexible:
+    if flexible and body[offset]:
         tagged, _ = read_tagged_fields(body, offset)
         if _TAG_CLUSTER_ID in tagged:
             cluster_id, _ = read_compact_string(tagged[_TAG_CLUSTER_ID], 0)
         if _TAG_REPLICA_STATE in tagged and version >= _REPLICA_STATE_FROM:
             replica_id, replica_epoch = _REPLICA_STATE.unpack_from(tagged[_TAG_REPLICA_STATE], 0)
 
-    return FetchRequest(
+    fields = (
         wait_ms_max,
         size_bytes_min,
         topics,
@@ -255,6 +267,7 @@ def _parse_rest(
         rack_id or "",
         cluster_id,
     )
+    return tuple.__new__(FetchRequest, fields)
 
 
 def _count_against_limit(left: int, count: int) -> int:
@@ -268,17 +281,30 @@ def _count_against_limit(left: int, count: int) -> int:
     return left
 
 
-def _parse_partitions_flexible(
-    body: memoryview, offset: int, _version: int
-) -> tuple[list[FetchPartition], int]:
+def parse_targets(body: Buffer, offset: int, topic: Topic) -> tuple[list[FetchTarget], int]:
+    """Parse the partitions of a topic, from v12 on. Raises MalformedFrame or one of UNREADABLE."""
     count, offset = read_size(body, offset, flexible=True)
     # Refuse an excessive count before any time is spent on the partitions.
     _count_against_limit(PARTITIONS_PER_REQUEST_MAX, count)
     partitions = []
     for _ in range(count):
-        requested = FetchPartition(*_REQUESTED_V12.unpack_from(body, offset))
-        offset += 32  # The size of _REQUESTED_V12.
-        if body[offset] == 0:  # No tagged fields.
+        index, leader_epoch, fetch_offset, last_epoch, start_offset, size_bytes_max, tag_count = (
+            _unpack_requested(body, offset)
+        )
+        offset += _REQUESTED_V12_BYTES
+        fields = (
+            topic,
+            index,
+            fetch_offset,
+            size_bytes_max,
+            leader_epoch,
+            last_epoch,
+            start_offset,
+            NO_UUID,
+            HIGH_WATERMARK_UNKNOWN,
+        )
+        requested: FetchTarget = tuple.__new__(FetchTarget, fields)
+        if not tag_count:
             offset += 1
         else:
             tagged, offset = read_tagged_fields(body, offset)
@@ -297,9 +323,9 @@ def _parse_partitions_flexible(
     return partitions, end
 
 
-def _parse_partitions_legacy(
-    body: memoryview, offset: int, version: int
-) -> tuple[list[FetchPartition], int]:
+def _parse_targets_legacy(
+    body: memoryview, offset: int, topic: Topic, version: int
+) -> tuple[list[FetchTarget], int]:
     count, offset = read_size(body, offset, flexible=False)
     _count_against_limit(PARTITIONS_PER_REQUEST_MAX, count)
     partitions = []
@@ -319,8 +345,8 @@ def _parse_partitions_legacy(
             partition, fetch_offset, size_bytes_max = _REQUESTED_V4.unpack_from(body, offset)
             offset += _REQUESTED_V4.size
         partitions.append(
-            FetchPartition(
-                partition, leader_epoch, fetch_offset, -1, log_start_offset, size_bytes_max
+            FetchTarget(
+                topic, partition, fetch_offset, size_bytes_max, leader_epoch, -1, log_start_offset
             )
         )
     return partitions, offset
@@ -418,8 +444,21 @@ def _encode_partitions(
     """Append to `out`. Before records that are not copied, move its content to `buffers`."""
     flexible = version >= FLEXIBLE_FROM
     for fetched in partitions:
-        _encode_fetched(out, version, fetched)
         records = fetched.records
+        aborted = fetched.aborted
+        if flexible and not aborted:  # Nearly always.
+            out += _pack_fetched(
+                fetched.partition,
+                fetched.error_code,
+                fetched.high_watermark,
+                fetched.last_stable_offset,
+                fetched.log_start_offset,
+                aborted is not None,
+                fetched.preferred_read_replica,
+            )
+            write_uvarint(out, len(records) + 1)
+        else:
+            _encode_fetched(out, version, fetched)
         if not isinstance(records, FileRange) and len(records) <= RECORDS_COPIED_BYTES_MAX:
             out += records
         else:
@@ -427,8 +466,7 @@ def _encode_partitions(
             buffers.append(records)
             out.clear()
         if flexible:
-            # These are the tagged fields: `diverging`, `leader` and `snapshot`.
-            if fetched[8:] == (None, None, None):
+            if fetched.diverging is None and fetched.leader is None and fetched.snapshot is None:
                 out.append(0)
             else:
                 write_tagged_fields(out, _response_tags(fetched))
@@ -484,79 +522,6 @@ def _response_tags(fetched: FetchedPartition) -> dict[int, Buffer]:
     return tagged
 
 
-class FetchTemplate:
-    """The fast path for a client that fetches one partition again and again, from v11 on.
-
-    The template is made from one request. It recognizes later requests that differ only in the
-    session epoch and the fetch offset, and encodes their responses.
-    """
-
-    __slots__ = ("_constants", "_flexible", "_head", "_names_aborted", "_request", "_response")
-
-    def __init__(
-        self, body: memoryview, version: int, request: FetchRequest, *, names_aborted: bool
-    ) -> None:
-        flexible = self._flexible = version >= FLEXIBLE_FROM
-        self._names_aborted = names_aborted
-
-        # Split the request into: constant bytes, session epoch, constant bytes, fetch offset,
-        # constant bytes.
-        topics_at = _topics_at(version)
-        _, at = read_size(body, topics_at, flexible=flexible)
-        topic, at = read_topic(body, at, by_id=version >= TOPIC_IDS_FROM, flexible=flexible)
-        _, partition_at = read_size(body, at, flexible=flexible)
-        # The partition's index and its leader epoch come before the fetch offset.
-        offset_at = partition_at + _PAIR.size
-        self._request = Struct(
-            f">{topics_at - 4}si{offset_at - topics_at}sq{len(body) - offset_at - 8}s"
-        )
-        self._constants = self._request.unpack(body)[::2]
-
-        # Encode the constant start of the response. The header has no tagged fields, and the
-        # throttle time is 0.
-        head = bytearray(5 if flexible else 4)
-        head += _RESPONSE.pack(0, request.session_id)
-        write_size(head, 1, flexible=flexible)
-        write_topic(head, topic, flexible=flexible)
-        write_size(head, 1, flexible=flexible)
-        _topic, partitions = request.topics[0]
-        # The last two bytes are the partition's error code, 0.
-        self._head = bytes(head) + INT32.pack(partitions[0].partition) + bytes(2)
-        self._response = Struct(f">i{len(self._head)}sqqq")
-
-    def match(self, body: memoryview) -> tuple[int, int] | None:
-        """Return a request's session epoch and fetch offset, or None if anything else differs."""
-        if len(body) != self._request.size:
-            return None
-        fields = self._request.unpack(body)
-        if fields[::2] != self._constants:
-            return None
-        _, session_epoch, _, fetch_offset, _ = fields
-        return session_epoch, fetch_offset
-
-    def respond(
-        self,
-        correlation_id: int,
-        high_watermark: int,
-        stable_offset: int,
-        start_offset: int,
-        aborted: Sequence[tuple[int, int]],
-        records: Records,
-    ) -> list[Records]:
-        """Return the same buffers as `encode_fetch_response` returns for large records."""
-        flexible = self._flexible
-        out = bytearray(
-            self._response.pack(
-                correlation_id, self._head, high_watermark, stable_offset, start_offset
-            )
-        )
-        _encode_aborted(out, aborted if self._names_aborted else None, flexible)
-        out += b"\xff\xff\xff\xff"  # No other replica is preferred.
-        write_size(out, len(records), flexible=flexible)
-        # Partition, topic and response have no tagged fields.
-        return [bytes(out), records, b"\0\0\0"] if flexible else [bytes(out), records]
-
-
 def parse_fetch_response(body: memoryview) -> FetchResponse:
     """Parse a response to a follower, without its header: v13 and later.
 
@@ -604,7 +569,6 @@ def _parse_fetched(body: memoryview, offset: int) -> tuple[FetchedPartition, int
     preferred = INT32.unpack_from(body, offset)[0]
     size, offset = read_uvarint(body, offset + 4)
     end = offset + size - 1 if size else offset
-    # `tuple.__new__` is 0.3 µs faster than the constructor of a NamedTuple.
     fetched: FetchedPartition = tuple.__new__(
         FetchedPartition, (*head, body[offset:end], aborted, preferred, None, None, None)
     )

@@ -11,7 +11,8 @@ from uuid import UUID
 
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.frames import MalformedFrame
-from raftlog.base.protocol.messages import decode_response, encode_request_header
+from raftlog.base.protocol.headers import encode_request_header
+from raftlog.base.protocol.messages import decode_response
 from raftlog.base.protocol.primitives import INT32, write_uvarint
 
 VERSION: Final = 13

@@ -13,19 +13,22 @@ Source: https://kafka.apache.org/protocol, KIP-482, KIP-511.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Mapping
-from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import Any
 
 from raftlog.base.environment import Buffer
 from raftlog.base.protocol.apis import (
     API_VERSIONS,
-    FLEXIBLE_HEADER_FROM,
-    NEVER_FLEXIBLE,
     ApiKey,
     api_name,
 )
 from raftlog.base.protocol.frames import MalformedFrame, malformed
-from raftlog.base.protocol.primitives import UNREADABLE, skip_tagged_fields
+from raftlog.base.protocol.headers import (
+    CORRELATION_ID,
+    encode_request_header,
+    encode_response_header,
+    response_body_offset,
+)
+from raftlog.base.protocol.primitives import UNREADABLE
 from raftlog.base.protocol.schemas import (
     ITEM_LIMIT,
     ITEMS_PER_REQUEST_MAX,
@@ -38,82 +41,6 @@ from raftlog.base.protocol.structures import ItemLimit, NeedsSteps, ShortMessage
 
 __all__ = ["API_VERSIONS", "ApiKey", "Encoded", "Fields", "MalformedFrame", "api_name"]
 
-_HEADER: Final = Struct(">hhih")  # API key, API version, correlation id, length of the client id.
-_CORRELATION_ID: Final = Struct(">i")
-
-
-class RequestHeader(NamedTuple):
-    """The header of a request. The body begins at `body_offset` of the frame."""
-
-    api_key: int
-    api_version: int
-    correlation_id: int
-    client_id: str | None
-    body_offset: int
-
-
-def parse_request_header(frame: Buffer) -> RequestHeader:
-    """Parse the header of a request. Raises MalformedFrame.
-
-    A flexible request has header version 2, with tagged fields. Others have header version 1.
-    """
-    try:
-        api_key, api_version, correlation_id, size = _HEADER.unpack_from(frame, 0)
-        client_id = None
-        offset = _HEADER.size
-        if size >= 0:
-            end = offset + size
-            if end > len(frame):
-                raise IndexError
-            client_id = str(frame[offset:end], "utf-8")
-            offset = end
-        if api_version >= FLEXIBLE_HEADER_FROM.get(api_key, NEVER_FLEXIBLE):
-            offset = skip_tagged_fields(frame, offset)
-    except UNREADABLE as error:
-        raise malformed("the header of a request", error) from None
-    return RequestHeader(api_key, api_version, correlation_id, client_id, offset)
-
-
-def encode_request_header(
-    api_key: int, api_version: int, correlation_id: int, client_id: str | None
-) -> bytes:
-    encoded = b"" if client_id is None else client_id.encode()
-    size = -1 if client_id is None else len(encoded)
-    header = _HEADER.pack(api_key, api_version, correlation_id, size) + encoded
-    return header + b"\0" if has_flexible_header(api_key, api_version) else header
-
-
-def has_flexible_header(api_key: int, api_version: int) -> bool:
-    """True if this version has compact lengths and tagged fields (KIP-482).
-
-    An API without a schema, such as raftlog's private Raft API, is never flexible.
-    """
-    return api_version >= FLEXIBLE_HEADER_FROM.get(api_key, NEVER_FLEXIBLE)
-
-
-def encode_response_header(api_key: int, api_version: int, correlation_id: int) -> bytes:
-    """Encode a response header.
-
-    For ApiVersions it is always version 0, so that any client can read it (KIP-511).
-    """
-    header = _CORRELATION_ID.pack(correlation_id)
-    if api_key != ApiKey.API_VERSIONS and has_flexible_header(api_key, api_version):
-        return header + b"\0"
-    return header
-
-
-def response_body_offset(api_key: int, api_version: int, frame: Buffer) -> int:
-    """Return where the body of a response frame begins. Raises MalformedFrame.
-
-    The body follows the correlation id and, in a flexible header, the tagged fields.
-    """
-    if api_key == ApiKey.API_VERSIONS or not has_flexible_header(api_key, api_version):
-        return _CORRELATION_ID.size
-    try:
-        return skip_tagged_fields(frame, _CORRELATION_ID.size)
-    except UNREADABLE as error:
-        raise malformed("the header of a response", error) from None
-
 
 def decode_request(api_key: int, api_version: int, body: Buffer) -> Fields:
     """Decode a request without its header. Nothing in it refers to `body`. Raises MalformedFrame.
@@ -125,7 +52,7 @@ def decode_request(api_key: int, api_version: int, body: Buffer) -> Fields:
 
 def decode_response(api_key: int, api_version: int, frame: Buffer) -> tuple[int, Fields]:
     """Return the correlation id and the fields of a response frame. Raises MalformedFrame."""
-    correlation_id = int.from_bytes(frame[: _CORRELATION_ID.size], "big", signed=True)
+    correlation_id = int.from_bytes(frame[: CORRELATION_ID.size], "big", signed=True)
     body = memoryview(frame)[response_body_offset(api_key, api_version, frame) :]
     return correlation_id, _decode(api_key, api_version, body, is_request=False)
 

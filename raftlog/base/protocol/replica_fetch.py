@@ -15,9 +15,10 @@ from typing import Any, Final
 
 from raftlog.base.ids import BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId
 from raftlog.base.protocol.apis import ApiKey
-from raftlog.base.protocol.fetch import FetchRequest
-from raftlog.base.protocol.messages import encode_request_header
-from raftlog.base.protocol.primitives import INT32, UNREADABLE, read_uvarint, uuid_of, write_uvarint
+from raftlog.base.protocol.fetch import FetchRequest, FetchTarget, parse_targets
+from raftlog.base.protocol.frames import MalformedFrame
+from raftlog.base.protocol.headers import encode_request_header
+from raftlog.base.protocol.primitives import INT32, UNREADABLE, uuid_of, write_uvarint
 
 FETCH_VERSION: Final = 17
 TEMPLATE_VERSION_MIN: Final = 15  # Earlier requests have another layout.
@@ -33,6 +34,7 @@ _PARTITION: Final = Struct(">iiqiqib")
 _REPLICA_STATE: Final = Struct(">BBBiqB")
 _EMPTY_RACK: Final = b"\x01"
 _NOTHING_FORGOTTEN: Final = b"\x01"
+_NOT_PARSED: Final = (MalformedFrame, *UNREADABLE)
 _NO_TAGS: Final = b"\0"
 _ONE_BYTE_MAX: Final = 0x7F  # The largest varint of one byte.
 # Length, correlation id, 7 zero bytes (no tagged fields, throttle time, error code), session id.
@@ -99,8 +101,7 @@ class ReplicaFetchTemplate:
     """Parses the repeated fetches of one session on the leader's fast path, from v15 on.
 
     The template is made from one request. It recognizes later ones that differ only in the
-    correlation id, the session epoch and the named partitions. It leaves requests with anything
-    unusual, such as tagged fields of partitions, to fetch.py.
+    correlation id, the session epoch and the named partitions. It leaves all others to fetch.py.
     """
 
     def __init__(self, version: int, client_id: str | None, request: FetchRequest) -> None:
@@ -120,39 +121,18 @@ class ReplicaFetchTemplate:
         self._head = Struct(f">4si{len(self._constant)}siB")
         self._tail = _NOTHING_FORGOTTEN + _tail(request.replica_id, request.replica_epoch)
 
-    def match[Target: tuple[Any, ...]](
-        self, frame: bytes, kind: type[Target]
-    ) -> tuple[int, int, list[Target]] | None:
-        """Return a request's correlation id, session epoch and partitions, or None.
-
-        Each partition is a `kind`. That must be a named tuple with these fields: topic id,
-        partition, fetch offset, size limit, leader epoch, last fetched epoch, log start offset.
-        """
-        targets: list[Target] = []
+    def match(self, frame: bytes) -> tuple[int, int, list[FetchTarget]] | None:
+        """Return a request's correlation id, session epoch and partitions, or None."""
+        targets: list[FetchTarget] = []
         at = self._head.size
         try:
             api, correlation_id, constant, epoch, topics = self._head.unpack_from(frame)
             if api != self._api or constant != self._constant or topics > _ONE_BYTE_MAX:
                 return None
             for _ in range(topics - 1):
-                topic = uuid_of(frame[at : at + 16])
-                count = frame[at + 16]
-                at += 17
-                if count > _ONE_BYTE_MAX:
-                    count, at = read_uvarint(frame, at - 1)
-                for _ in range(count - 1):
-                    index, leader_epoch, offset, last_epoch, start, size_max, tags = (
-                        _PARTITION.unpack_from(frame, at)
-                    )
-                    if tags:
-                        return None
-                    fields = (topic, index, offset, size_max, leader_epoch, last_epoch, start)
-                    targets.append(tuple.__new__(kind, fields))
-                    at += _PARTITION.size
-                if frame[at]:
-                    return None
-                at += 1
-        except UNREADABLE:
+                some, at = parse_targets(frame, at + 16, uuid_of(frame[at : at + 16]))
+                targets += some
+        except _NOT_PARSED:
             return None
         return (correlation_id, epoch, targets) if frame[at:] == self._tail else None
 

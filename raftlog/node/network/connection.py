@@ -31,7 +31,7 @@ from raftlog.base.compiled import mypyc_attr
 from raftlog.base.environment import Buffer, FileRange, Records
 from raftlog.base.protocol.apis import ApiKey, api_name
 from raftlog.base.protocol.frames import FRAME_LENGTH, MalformedFrame
-from raftlog.base.protocol.messages import parse_request_header
+from raftlog.base.protocol.headers import parse_request_header
 from raftlog.base.protocol.node_clients import is_node
 from raftlog.base.protocol.principals import ANONYMOUS, Principal
 from raftlog.base.system.sockets import CAN_SEND_FILES, unacknowledged_bytes
@@ -196,8 +196,6 @@ class ServerConnection(FrameConnection):
         # The fast path is off while `dispatcher` is a different one, as during a login.
         self._fast_path_dispatcher = dispatcher
         self.last_produced: Any = None  # What `fast_path` remembers of the client's last request.
-        # What the Fetch handler remembers of the client's last fetch.
-        self.last_fetched: Any = None
         self.read_positions: Any = None  # Only for some consumers: see recreated_topics.py.
         self.last_replica_fetch: Any = None  # Only for a follower: see fetch_in_sync.py.
         self.session: LoginSession | None = None  # None if clients of this listener do not log in.
@@ -298,7 +296,7 @@ class ServerConnection(FrameConnection):
 
     def release_memory(self) -> None:
         super().release_memory()
-        self.last_produced = self.last_fetched = self.last_replica_fetch = None
+        self.last_produced = self.last_replica_fetch = None
 
     def return_receive_buffer(self) -> None:
         if self._request_memory is not None:
@@ -490,6 +488,7 @@ class ServerConnection(FrameConnection):
             )
             raise MalformedFrame(f"{api_name(api_key)} v{api_version} failed: {error}") from error
 
+        self._latencies[api_key].general_count += 1
         if response is None or isinstance(response, list | tuple):
             self._latencies.add(api_key, perf_counter() - arrived_s)
             if self._slots:

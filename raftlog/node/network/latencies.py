@@ -29,11 +29,12 @@ class Latency:
     `counts` has one entry for each of BUCKETS_S, and a last one for longer times.
     """
 
-    __slots__ = ("counts", "total_s")
+    __slots__ = ("counts", "general_count", "total_s")
 
     def __init__(self) -> None:
         self.counts = [0] * (len(BUCKETS_S) + 1)
         self.total_s = 0.0
+        self.general_count = 0  # The requests that no fast path has taken.
 
 
 class Latencies(dict[int, Latency]):

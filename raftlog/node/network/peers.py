@@ -12,19 +12,15 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
-from raftlog.base.background import TIMER_PRECISION_S, Alarm, BackgroundTasks
+from raftlog.base.alarm import TIMER_PRECISION_S, Alarm
+from raftlog.base.background import BackgroundTasks
 from raftlog.base.environment import Buffer, Network
 from raftlog.base.errors import ErrorCode, RaftlogError, UnsupportedVersion
 from raftlog.base.ids import NodeId
 from raftlog.base.protocol.apis import API_VERSIONS, ApiKey, api_name
 from raftlog.base.protocol.frames import FRAME_LENGTH, MalformedFrame
-from raftlog.base.protocol.messages import (
-    Fields,
-    decode_response_body,
-    encode_request_body,
-    encode_request_header,
-    response_body_offset,
-)
+from raftlog.base.protocol.headers import encode_request_header, response_body_offset
+from raftlog.base.protocol.messages import Fields, decode_response_body, encode_request_body
 from raftlog.node.network.addresses import socket_problem
 from raftlog.node.network.connection import JOIN_BYTES_MAX
 from raftlog.node.network.frame_connection import FrameConnection, OnClose, OnFrame, Send

@@ -22,7 +22,7 @@ from raftlog.base.protocol.frames import (
     FrameBuffer,
     MalformedFrame,
 )
-from raftlog.base.protocol.messages import parse_request_header
+from raftlog.base.protocol.headers import parse_request_header
 from raftlog.base.protocol.node_clients import is_node
 from raftlog.node.network.memory_budget import Account
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.frames import FRAME_LENGTH
-from raftlog.base.protocol.messages import parse_request_header
+from raftlog.base.protocol.headers import parse_request_header
 from raftlog.node.network.connection import (
     Dispatcher,
     FastPath,

@@ -15,7 +15,7 @@ from kio.index import load_request_schema, load_response_schema
 from kio.schema.index import schema_name_map
 from kio_messages import imported, kio_bytes, message, plain
 
-from raftlog.base.protocol import apis, messages
+from raftlog.base.protocol import apis, headers, messages
 from raftlog.base.protocol.messages import ApiKey, MalformedFrame
 from raftlog.base.protocol.primitives import STRING_BYTES_MAX, TAGGED_FIELDS_MAX
 from raftlog.base.protocol.schema_index import API_NAMES, versions_of
@@ -121,14 +121,14 @@ def test_flexible_versions_and_header_versions_are_kios() -> None:
         ):
             request = load_request_schema(api_key, version)
             response = load_response_schema(api_key, version)
-            assert messages.has_flexible_header(api_key, version) == request.__flexible__, (
+            assert headers.has_flexible_header(api_key, version) == request.__flexible__, (
                 api_key,
                 version,
             )
-            assert messages.has_flexible_header(api_key, version) == (
+            assert headers.has_flexible_header(api_key, version) == (
                 request.__header_schema__.__version__ == 2
             ), (api_key, version)
-            header = messages.encode_response_header(api_key, version, 1)
+            header = headers.encode_response_header(api_key, version, 1)
             assert len(header) == 4 + response.__header_schema__.__version__, (api_key, version)
 
 
@@ -210,7 +210,7 @@ def test_the_newest_messages_have_kafkas_layout(
 )
 def test_request_header(version: int, client_id: str | None) -> None:
     frame = messages.encode_request(ApiKey.METADATA, version, 12, client_id, {"topics": ()})
-    header = messages.parse_request_header(frame)
+    header = headers.parse_request_header(frame)
     assert header[:4] == (ApiKey.METADATA, version, 12, client_id)
     assert (
         messages.decode_request(
@@ -221,10 +221,10 @@ def test_request_header(version: int, client_id: str | None) -> None:
 
 
 def test_request_header_skips_tagged_fields_it_does_not_know() -> None:
-    frame = bytearray(messages.encode_request_header(ApiKey.METADATA, 12, 1, "c"))
+    frame = bytearray(headers.encode_request_header(ApiKey.METADATA, 12, 1, "c"))
     assert frame.pop() == 0
     frame += bytes((2, 0, 3)) + b"abc" + bytes((200, 1, 0)) + b"body"
-    assert messages.parse_request_header(frame).body_offset == len(frame) - 4
+    assert headers.parse_request_header(frame).body_offset == len(frame) - 4
 
 
 @pytest.mark.parametrize(
@@ -240,7 +240,7 @@ def test_request_header_skips_tagged_fields_it_does_not_know() -> None:
 )
 def test_malformed_request_headers(frame: bytes) -> None:
     with pytest.raises(MalformedFrame):
-        messages.parse_request_header(frame)
+        headers.parse_request_header(frame)
 
 
 def test_an_incomplete_body_is_malformed_and_bytes_after_a_body_are_ignored() -> None:
@@ -404,6 +404,6 @@ def test_the_number_of_tagged_fields_is_limited() -> None:
     def frame(count: int) -> bytes:
         return b"\0\3\0\x0c\0\0\0\5\xff\xff" + bytes((count,)) + b"\x63\0" * count + b"\0\0\0\0"
 
-    assert messages.parse_request_header(frame(TAGGED_FIELDS_MAX)).correlation_id == 5
+    assert headers.parse_request_header(frame(TAGGED_FIELDS_MAX)).correlation_id == 5
     with pytest.raises(MalformedFrame, match="tagged fields"):
-        messages.parse_request_header(frame(TAGGED_FIELDS_MAX + 1))
+        headers.parse_request_header(frame(TAGGED_FIELDS_MAX + 1))

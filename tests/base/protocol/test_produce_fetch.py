@@ -14,7 +14,7 @@ from unittest import mock
 import pytest
 from kio_messages import kio_bytes, message
 
-from raftlog.base.protocol import fetch, messages, produce
+from raftlog.base.protocol import fetch, headers, messages, produce
 from raftlog.base.protocol.messages import MalformedFrame
 from raftlog.base.protocol.schemas import Fields, api_message
 from tests.compiling import needs_source
@@ -98,17 +98,18 @@ def test_produce_response(version: int) -> None:
         frame = produce.encode_produce_response(
             version, 9, topics, throttle_ms=fields.throttle_time, node_endpoints=endpoints
         )
-        assert frame == messages.encode_response_header(0, version, 9) + body, seed
+        assert frame == headers.encode_response_header(0, version, 9) + body, seed
 
 
-def asked(fields: Fields, version: int) -> fetch.FetchPartition:
-    return fetch.FetchPartition(
+def asked(topic: Any, fields: Fields) -> fetch.FetchTarget:
+    return fetch.FetchTarget(
+        topic,
         fields.partition,
-        fields.current_leader_epoch,
         fields.fetch_offset,
+        fields.partition_max_bytes,
+        fields.current_leader_epoch,
         fields.last_fetched_epoch,
         fields.log_start_offset,
-        fields.partition_max_bytes,
         fields.replica_directory_id,
         fields.high_watermark,
     )
@@ -128,8 +129,9 @@ def test_fetch_request(version: int) -> None:
             wait_ms_max=fields.max_wait,
             size_bytes_min=fields.min_bytes,
             topics=[
-                (topic_of(t, version, "topic"), [asked(p, version) for p in t.partitions])
+                (topic, [asked(topic, p) for p in t.partitions])
                 for t in fields.topics
+                for topic in [topic_of(t, version, "topic")]
             ],
             size_bytes_max=fields.max_bytes,
             isolation_level=fields.isolation_level,
@@ -195,7 +197,7 @@ def test_fetch_response(version: int) -> None:
             session_id=fields.session_id if version >= 7 else 0,
             node_endpoints=endpoints,
         )
-        assert b"".join(buffers) == messages.encode_response_header(1, version, 9) + body, seed
+        assert b"".join(buffers) == headers.encode_response_header(1, version, 9) + body, seed
         if version < 13:  # Brokers fetch from each other in newer versions.
             continue
         again = fetch.parse_fetch_response(memoryview(body))

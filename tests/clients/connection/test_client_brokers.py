@@ -13,12 +13,8 @@ import pytest
 
 from raftlog.base.codes import Code
 from raftlog.base.ids import TopicPartition
-from raftlog.base.protocol.messages import (
-    Fields,
-    decode_request,
-    encode_response,
-    parse_request_header,
-)
+from raftlog.base.protocol.headers import parse_request_header
+from raftlog.base.protocol.messages import Fields, decode_request, encode_response
 from raftlog.clients.admin.queries.configs import Change, Resource, alter_configs
 from raftlog.clients.admin.queries.offsets import LATEST, MAX_TIMESTAMP, OffsetAt, list_offsets
 from raftlog.clients.admin.queries.topics import describe_topics

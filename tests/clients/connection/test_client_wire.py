@@ -12,7 +12,8 @@ import pytest
 
 from raftlog.base.codes import ApiKey, Code
 from raftlog.base.ids import TopicPartition
-from raftlog.base.protocol.messages import decode_response, encode_response, parse_request_header
+from raftlog.base.protocol.headers import parse_request_header
+from raftlog.base.protocol.messages import decode_response, encode_response
 from raftlog.clients.admin.queries.quorum import describe_quorum
 from raftlog.clients.connection.errors import ClientError, Unreachable
 from raftlog.clients.connection.wire import WireClient

@@ -16,13 +16,8 @@ from hostile_requests import NUMBERS_OF_NODES, HostileRequests
 from ordinary_clients import Recorded
 
 from raftlog.base.protocol.apis import ApiKey
-from raftlog.base.protocol.messages import (
-    Fields,
-    decode_request,
-    encode_request,
-    has_flexible_header,
-    parse_request_header,
-)
+from raftlog.base.protocol.headers import has_flexible_header, parse_request_header
+from raftlog.base.protocol.messages import Fields, decode_request, encode_request
 from raftlog.base.protocol.schemas import FieldSpec, MessageSchema, api_message
 
 NOBODY: Final = 77  # Replaces the node's own id where a request would properly fence or replace it.

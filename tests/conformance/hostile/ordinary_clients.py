@@ -19,7 +19,8 @@ from aiokafka.admin import AIOKafkaAdminClient
 from confluent_kafka import admin as librdkafka
 from kafka.admin import KafkaAdminClient
 
-from raftlog.base.protocol.messages import MalformedFrame, parse_request_header
+from raftlog.base.protocol.headers import parse_request_header
+from raftlog.base.protocol.messages import MalformedFrame
 from raftlog.node.network.connection import ServerConnection
 from raftlog.testing import Cluster
 

@@ -22,9 +22,10 @@ from raftlog.base.errors import ErrorCode
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.apis import API_VERSIONS, ApiKey
 from raftlog.base.protocol.batches import Record, decode_records, encode_batch
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.base.protocol.messages import Fields
 from raftlog.node.broker.cluster.metadata import MetadataFollower
-from raftlog.node.broker.replication.partitions.read_types import Fetched, FetchLimits, FetchTarget
+from raftlog.node.broker.replication.partitions.read_types import Fetched, FetchLimits
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.broker.transactions.shared_requests import GatheredRequests
 from raftlog.node.broker.transactions.verification import (

@@ -12,13 +12,8 @@ import pytest
 from raftlog.base.config.loading import load
 from raftlog.base.environment import Environment
 from raftlog.base.errors import ErrorCode, RequestTimedOut, UnsupportedVersion
-from raftlog.base.protocol.messages import (
-    API_VERSIONS,
-    ApiKey,
-    decode_response,
-    encode_response,
-    parse_request_header,
-)
+from raftlog.base.protocol.headers import parse_request_header
+from raftlog.base.protocol.messages import API_VERSIONS, ApiKey, decode_response, encode_response
 from raftlog.base.protocol.principals import Principal
 from raftlog.node.broker.cluster.controller_channel import ControllerChannel, host_address
 from raftlog.node.network.listener import Listener

@@ -27,12 +27,13 @@ from raftlog.base.errors import (
     UnknownTopicOrPartition,
 )
 from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.base.protocol.messages import Fields
 from raftlog.node.broker.replication.follower.followed_partition import (
     FollowedPartition,
     StartsInBatch,
 )
-from raftlog.node.broker.replication.partitions.read_types import FetchLimits, FetchTarget
+from raftlog.node.broker.replication.partitions.read_types import FetchLimits
 from raftlog.node.server.apis.log_admin import LogAdminHandlers
 from tests.waiting import until
 

@@ -13,6 +13,7 @@ import random
 import struct
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from typing import Any
+from unittest import mock
 from unittest.mock import Mock
 
 import pytest
@@ -35,6 +36,7 @@ from raftlog.node.core.metadata import records as r
 from raftlog.node.core.metadata.image import MetadataDelta
 from raftlog.node.network.connection import ServerConnection
 from raftlog.node.network.latencies import Latencies
+from raftlog.node.server.apis import produce_fast_path
 from raftlog.node.server.authorization.access import Access
 from raftlog.node.storage.disk.files import OsFile
 from tests.compiling import needs_source
@@ -492,6 +494,45 @@ def test_a_client_that_changes_between_partitions_is_remembered(tmp_path: pathli
                 unknown,
             ]
             assert (broker.values(), broker.values(index=1)) == (["a", "c"], ["b", "d", "d"])
+
+    asyncio.run(main())
+
+
+@needs_source
+@pytest.mark.parametrize("version", [7, 9, NEWEST])
+def test_any_choice_of_partitions_takes_the_fast_path_without_parsing(tmp_path, version):
+    async def main():
+        async with one(tmp_path, *[(1,)] * 30) as (_, broker):
+            rng = random.Random(version)
+            wire = Wire(broker)
+            ends = [0] * 30
+            parse = mock.Mock(wraps=produce_fast_path.parse_produce_request)
+            with mock.patch.object(produce_fast_path, "parse_produce_request", parse):
+                for count in range(1, 31):
+                    indexes = rng.sample(range(30), count)
+                    large = batch("x" * 16_000)  # Java's client sends up to 1 MiB of such batches.
+                    wire.send(wire.produce(dict.fromkeys(indexes, large), version=version))
+                    await until(lambda count=count: len(wire.answers()) == count)
+                    assert wire.answers()[-1] == [(0, ends[index]) for index in indexes]
+                    for index in indexes:
+                        ends[index] += 1
+            assert (parse.call_count, wire.latencies[ApiKey.PRODUCE].general_count) == (1, 0)
+
+    asyncio.run(main())
+
+
+def test_a_write_that_waits_while_its_topic_is_deleted_gets_an_error(tmp_path):
+    async def main():
+        async with brokers(tmp_path, 2) as (controller, (leader, follower)):
+            controller.create_topic("t", (1, 2))
+            await leader.manager.wait_until_created()
+            await follower.kill()
+            wire = Wire(leader)
+            wire.send(wire.produce({0: batch("a")}))
+            await until(leader.values)
+            controller.commit(r.RemoveTopicRecord(topic_id=TOPIC_ID))
+            await until(wire.answers)
+            assert wire.answers() == [[(ErrorCode.not_leader_or_follower, -1)]]
 
     asyncio.run(main())
 

@@ -17,16 +17,16 @@ from raftlog.base.errors import ApiError
 from raftlog.base.ids import TopicPartition
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import iterate_headers
-from raftlog.base.protocol.fetch import parse_fetch_response
+from raftlog.base.protocol.fetch import FetchTarget, parse_fetch_response
 from raftlog.base.protocol.frames import FRAME_LENGTH
-from raftlog.base.protocol.messages import encode_request_header
+from raftlog.base.protocol.headers import encode_request_header
 from raftlog.base.protocol.replica_fetch import (
     FETCH_VERSION,
     encode_partition,
     encode_replica_fetch,
 )
 from raftlog.node.broker.replication.partitions import purgatory
-from raftlog.node.broker.replication.partitions.read_types import FetchLimits, FetchTarget
+from raftlog.node.broker.replication.partitions.read_types import FetchLimits
 from raftlog.node.core.metadata import records as r
 from raftlog.node.core.replication.fetch_sessions import PARTITIONS_PER_FETCH_MAX
 from raftlog.node.network.connection import ServerConnection

@@ -18,7 +18,7 @@ from raftlog.node.broker.replication.leader import fetch_service
 from raftlog.node.core.metadata import records as r
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.server.answers import awaited
-from raftlog.node.server.apis import fetch, produce, produce_fast_path
+from raftlog.node.server.apis import fetch, fetch_responses, produce, produce_fast_path
 
 COUNT = 12
 
@@ -91,7 +91,7 @@ def test_a_fetch_in_slices_has_the_same_response(version, tmp_path, monkeypatch)
             whole = await response()
             monkeypatch.setattr(fetch_service, "PARTITIONS_PER_FETCH_MAX", 4)
             monkeypatch.setattr(fetch, "SMALL_FETCH_BYTES_MAX", 0)
-            monkeypatch.setattr(fetch, "PARTITIONS_PER_STEP", 5)
+            monkeypatch.setattr(fetch_responses, "PARTITIONS_PER_STEP", 5)
             monkeypatch.setattr("raftlog.base.protocol.fetch.PARTITIONS_PER_STEP", 3)
             monkeypatch.setattr("raftlog.base.protocol.fetch.TOPICS_PER_STEP", 1)
             assert b"x" * 4500 in whole

@@ -14,7 +14,8 @@ from test_sessions import Fetcher
 from raftlog.base.config.node import LEADER_SELECTOR, RACK_AWARE_SELECTOR
 from raftlog.base.errors import ErrorCode
 from raftlog.base.ids import NO_NODE
-from raftlog.node.broker.replication.partitions.read_types import Fetched, FetchLimits, FetchTarget
+from raftlog.base.protocol.fetch import FetchTarget
+from raftlog.node.broker.replication.partitions.read_types import Fetched, FetchLimits
 from tests.waiting import until
 
 pytestmark = pytest.mark.failover

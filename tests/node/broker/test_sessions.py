@@ -13,9 +13,9 @@ from replica_harness import TOPIC_ID, Broker, Controller, batch, brokers, values
 
 from raftlog.base.errors import ErrorCode, FetchSessionIdNotFound, InvalidFetchSessionEpoch
 from raftlog.base.ids import TopicPartition
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.broker.replication.partitions.read_types import (
     FetchLimits,
-    FetchTarget,
     SessionRequest,
     SessionResponse,
 )

@@ -19,12 +19,8 @@ from raftlog.base.errors import (
     TransactionCoordinatorFenced,
 )
 from raftlog.base.protocol.batches import Record, encode_batch, iterate_batches
-from raftlog.node.broker.replication.partitions.read_types import (
-    Fetched,
-    FetchLimits,
-    FetchTarget,
-    Isolation,
-)
+from raftlog.base.protocol.fetch import FetchTarget
+from raftlog.node.broker.replication.partitions.read_types import Fetched, FetchLimits, Isolation
 from raftlog.node.core.log.producers import EndMarker
 from tests.waiting import until
 

@@ -18,13 +18,13 @@ from scramp import ScramClient, ScramMechanism
 from raftlog.base.config.loading import load
 from raftlog.base.config.node import Settings
 from raftlog.base.errors import ConfigError, ErrorCode
+from raftlog.base.protocol.headers import encode_request_header
 from raftlog.base.protocol.messages import (
     API_VERSIONS,
     ApiKey,
     Fields,
     decode_response,
     encode_request_body,
-    encode_request_header,
 )
 from raftlog.base.protocol.principals import Principal
 from raftlog.base.text.jaas import parse_jaas

@@ -14,7 +14,8 @@ import pytest
 from raftlog.base.config.loading import load
 from raftlog.base.config.node import Settings
 from raftlog.base.errors import UnsupportedVersion
-from raftlog.base.protocol.messages import API_VERSIONS, ApiKey, Fields, encode_response_header
+from raftlog.base.protocol.headers import encode_response_header
+from raftlog.base.protocol.messages import API_VERSIONS, ApiKey, Fields
 from raftlog.node.network.listener import Listener, OsNetwork
 from raftlog.node.network.peers import PeerConnection, PeerUnreachable
 from raftlog.node.server.dispatch.router import Router

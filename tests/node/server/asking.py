@@ -7,12 +7,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from raftlog.base.protocol.apis import API_VERSIONS
-from raftlog.base.protocol.messages import (
-    Fields,
-    decode_response,
-    encode_request,
-    parse_request_header,
-)
+from raftlog.base.protocol.headers import parse_request_header
+from raftlog.base.protocol.messages import Fields, decode_response, encode_request
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.server.dispatch.api import handlers_of
 from raftlog.node.server.dispatch.router import Router

@@ -15,7 +15,8 @@ from raftlog.base.config.loading import load
 from raftlog.base.config.node import STANDARD_AUTHORIZER
 from raftlog.base.protocol.acls import Operation, ResourceType
 from raftlog.base.protocol.apis import ApiKey
-from raftlog.base.protocol.messages import RequestHeader, decode_request, encode_request_body
+from raftlog.base.protocol.headers import RequestHeader
+from raftlog.base.protocol.messages import decode_request, encode_request_body
 from raftlog.base.protocol.principals import Principal
 from raftlog.node.network.addresses import host_of
 from raftlog.node.network.connection import RequestContext

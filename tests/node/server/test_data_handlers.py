@@ -25,8 +25,9 @@ from raftlog.base.errors import (
     UnknownTopicOrPartition,
 )
 from raftlog.base.ids import TopicPartition
-from raftlog.base.protocol import messages
+from raftlog.base.protocol import headers, messages
 from raftlog.base.protocol.batches import Compression, Record, encode_batch
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.base.protocol.messages import ApiKey, MalformedFrame
 from raftlog.node.broker.cluster.producer_churn import ProducerChurn
 from raftlog.node.broker.cluster.producer_ids import ProducerIds
@@ -35,7 +36,6 @@ from raftlog.node.broker.replication.partitions.read_types import (
     EpochEnd,
     Fetched,
     FetchLimits,
-    FetchTarget,
     Isolation,
     SessionRequest,
     SessionResponse,
@@ -234,7 +234,7 @@ class World:
 
     def begin(self, api_key: int, version: int, fields: Mapping[str, Any]) -> Any:
         frame = messages.encode_request(api_key, version, 5, "me", fields)
-        header = messages.parse_request_header(frame)
+        header = headers.parse_request_header(frame)
         connection: Any = types.SimpleNamespace(
             peer="127.0.0.1:9",
             sends_files=False,

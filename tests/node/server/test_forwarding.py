@@ -13,13 +13,13 @@ import pytest
 
 from raftlog.base.config.node import Settings
 from raftlog.base.errors import ErrorCode
+from raftlog.base.protocol.headers import parse_request_header
 from raftlog.base.protocol.messages import (
     ApiKey,
     decode_request,
     decode_response,
     encode_request,
     encode_response,
-    parse_request_header,
 )
 from raftlog.base.slices import at_once
 from raftlog.node.broker.cluster.controller_channel import Forwarded

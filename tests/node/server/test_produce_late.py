@@ -16,7 +16,7 @@ import pytest
 
 from raftlog.base.errors import InvalidTimestamp, NotEnoughReplicas
 from raftlog.base.ids import TopicPartition
-from raftlog.base.protocol import messages
+from raftlog.base.protocol import headers, messages
 from raftlog.base.protocol.batches import Record, encode_batch, parse_header
 from raftlog.base.protocol.codec_calls import DECOMPRESSED_INLINE_BYTES_MAX
 from raftlog.base.protocol.compression import Compression
@@ -125,7 +125,7 @@ class World:
                 {"acks": acks, "timeout": 9, "topic_data": [{"name": "t", "partition_data": data}]},
             )
         )
-        header = messages.parse_request_header(frame)
+        header = headers.parse_request_header(frame)
         self.context = RequestContext(self.connection, *header[:4], "PLAINTEXT")
         answer = self.handler.produce(self.context, memoryview(frame)[header.body_offset :])
         frame[:] = bytes(len(frame))  # The receive buffer is reused.

@@ -20,7 +20,7 @@ from raftlog.base.errors import (
     InvalidRequest,
     NotController,
 )
-from raftlog.base.protocol import messages
+from raftlog.base.protocol import headers, messages
 from raftlog.base.protocol.messages import API_VERSIONS, ApiKey, Fields, MalformedFrame
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.server.apis import APIS
@@ -64,7 +64,7 @@ def ask(target: Router, api_key: int, version: int, fields: Mapping[str, Any] | 
 
 
 def dispatch(target: Router, frame: bytes) -> bytes:
-    header = messages.parse_request_header(frame)
+    header = headers.parse_request_header(frame)
     connection: Any = types.SimpleNamespace(peer="127.0.0.1:9")
     context = RequestContext(connection, *header[:4], "PLAINTEXT")
 
@@ -79,7 +79,7 @@ def dispatch(target: Router, frame: bytes) -> bytes:
 
 def test_a_request_that_is_cancelled_before_its_start_leaves_no_coroutine() -> None:
     frame = messages.encode_request(ApiKey.METADATA, 1, 5, "me", {})
-    header = messages.parse_request_header(frame)
+    header = headers.parse_request_header(frame)
     connection: Any = types.SimpleNamespace()
     context = RequestContext(connection, *header[:4], "PLAINTEXT")
     reply = asyncio.sleep(0)
@@ -123,7 +123,7 @@ def test_a_burst_of_members_is_handled_in_order_over_several_turns() -> None:
                 "me",
                 {"group_id": "g", "generation_id": number, "member_id": "m"},
             )
-            header = messages.parse_request_header(frame)
+            header = headers.parse_request_header(frame)
             connection: Any = types.SimpleNamespace(
                 take_frames=lambda number=number: released.append(number)
             )
@@ -241,7 +241,7 @@ def test_api_versions_lists_the_apis_with_a_handler(version: int) -> None:
 @pytest.mark.parametrize("version", [6, 99, -1], ids="version={}".format)
 def test_api_versions_in_an_unknown_version_gets_a_version_0_response(version: int) -> None:
     frame = (
-        messages.encode_request_header(ApiKey.API_VERSIONS, version, 5, "future")
+        headers.encode_request_header(ApiKey.API_VERSIONS, version, 5, "future")
         + b"whatever comes then"
     )
     correlation_id, answer = messages.decode_response(
@@ -281,16 +281,14 @@ def test_api_versions_with_an_invalid_client_name() -> None:
     ],
 )
 def test_an_unsupported_version_closes_the_connection(api_key: int, version: int) -> None:
-    frame = messages.encode_request_header(api_key, version, 5, "me") + b"\0"
+    frame = headers.encode_request_header(api_key, version, 5, "me") + b"\0"
     with pytest.raises(MalformedFrame, match=f"v{version} is not supported"):
         dispatch(router(), frame)
 
 
 def test_an_undecodable_body_closes_the_connection() -> None:
     with pytest.raises(MalformedFrame, match="Metadata v12 can't be decoded"):
-        dispatch(
-            router(), messages.encode_request_header(ApiKey.METADATA, 12, 5, "me") + b"\x05abc"
-        )
+        dispatch(router(), headers.encode_request_header(ApiKey.METADATA, 12, 5, "me") + b"\x05abc")
 
 
 @pytest.mark.parametrize("is_async", [False, True], ids="is_async={}".format)

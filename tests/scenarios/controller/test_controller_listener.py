@@ -9,13 +9,8 @@ from typing import Any
 from controller_world import CLUSTER_ID, DECIDED, World
 
 from raftlog.base.errors import ErrorCode, error_for
-from raftlog.base.protocol.messages import (
-    ApiKey,
-    Fields,
-    decode_response,
-    encode_request,
-    parse_request_header,
-)
+from raftlog.base.protocol.headers import parse_request_header
+from raftlog.base.protocol.messages import ApiKey, Fields, decode_response, encode_request
 from raftlog.base.protocol.principals import ANONYMOUS, Principal, encode_principal
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.quorum.membership.controllers import Controllers

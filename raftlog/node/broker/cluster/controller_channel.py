@@ -17,12 +17,8 @@ from raftlog.base.environment import Buffer, Environment
 from raftlog.base.errors import ErrorCode, NotController, RequestTimedOut, UnsupportedVersion
 from raftlog.base.ids import NO_NODE, NodeId
 from raftlog.base.protocol.apis import ApiKey, api_name
-from raftlog.base.protocol.messages import (
-    Fields,
-    decode_response,
-    encode_request_body,
-    encode_request_header,
-)
+from raftlog.base.protocol.headers import encode_request_header
+from raftlog.base.protocol.messages import Fields, decode_response, encode_request_body
 from raftlog.base.protocol.principals import encode_principal
 from raftlog.node.network.connection import RequestContext
 from raftlog.node.network.peer_login import PeerLogin

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple, Protocol
 
-from raftlog.base.background import TIMER_PRECISION_S, Alarm
+from raftlog.base.alarm import TIMER_PRECISION_S, Alarm
 from raftlog.base.environment import Clock
 from raftlog.base.errors import (
     ApiError,

@@ -48,6 +48,7 @@ from raftlog.base.ids import (
 )
 from raftlog.base.protocol.batches import CheckedBatch
 from raftlog.base.protocol.control_records import encode_end_marker
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.base.protocol.health_report import FEW_INODES, HealthReport
 from raftlog.base.protocol.log_ends import DEBUGGING_REPLICA
 from raftlog.base.version import RELEASE
@@ -83,7 +84,6 @@ from raftlog.node.broker.replication.partitions.read_types import (
     EpochEnd,
     Fetched,
     FetchLimits,
-    FetchTarget,
     Isolation,
     SessionRequest,
     SessionResponse,
@@ -696,28 +696,6 @@ class ReplicaManager:
     def purgatory(self) -> FetchPurgatory:
         """The parked fetches."""
         return self._fetch_service.purgatory
-
-    def fetch_range(
-        self,
-        limits: FetchLimits,
-        target: FetchTarget,
-        session_id: int,
-        epoch: int,
-        connection: Connection,
-    ) -> Fetched | None:
-        """Do `fetch` and `sent` in one step, for a consumer that is authorized for the partition.
-
-        This is the fast path. Return None unless the whole response is one range of a file.
-        """
-        partition = self._hosted.by_topic(target.topic).get(target.partition)
-        if partition is None:
-            return None
-        fetched = self._requests.serve_range(
-            limits, target, partition, session_id, epoch, connection
-        )
-        if fetched is not None:
-            partition.bytes_out += len(fetched.records)
-        return fetched
 
     def read(
         self, limits: FetchLimits, targets: Sequence[FetchTarget]

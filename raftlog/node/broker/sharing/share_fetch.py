@@ -11,11 +11,11 @@ from msgspec import Struct
 from raftlog.base.environment import Buffer, in_memory
 from raftlog.base.errors import ApiError, OffsetOutOfRange, error_for
 from raftlog.base.ids import Offset
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.base.slices import paced
 from raftlog.node.broker.replication.partitions.read_types import (
     Fetched,
     FetchLimits,
-    FetchTarget,
     Isolation,
     ResponseMemory,
 )

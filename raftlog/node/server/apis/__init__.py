@@ -9,7 +9,7 @@ Records
     produce_returning_clients.py   whether the fast path waits briefly for more requests
     produce_warnings.py            logs the producers that send malformed batches
     fetch.py                       Fetch: the general path
-    fetch_repeated.py              the fast path for a consumer that catches up
+    fetch_responses.py             encodes the results of a fetch
     fetch_in_sync.py               the fast path for a follower that is in sync
     recreated_topics.py            tells a consumer without epochs that its topic is a new one
     vanished_brokers.py            frees the clients that wait for a vanished broker

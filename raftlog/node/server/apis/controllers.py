@@ -11,7 +11,8 @@ from raftlog.base.errors import ErrorCode
 from raftlog.base.protocol.acls import OPERATIONS_NOT_REQUESTED, Operation
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.frames import MalformedFrame
-from raftlog.base.protocol.messages import Fields, RequestHeader, parse_request_header
+from raftlog.base.protocol.headers import RequestHeader, parse_request_header
+from raftlog.base.protocol.messages import Fields
 from raftlog.base.protocol.principals import Principal, decode_principal
 from raftlog.node.controller.controller import Controller
 from raftlog.node.network.addresses import kafka_address

@@ -1,8 +1,8 @@
 """The general path of Fetch, for consumers and for followers.
 
-This module parses requests and encodes responses. `ReplicaManager.fetch` reads the partitions,
-keeps the fetch sessions, and waits for records. `fetch_repeated.py` has a fast path for consumers,
-and `fetch_in_sync.py` one for followers.
+This module parses requests, and fetch_responses.py encodes the responses. `ReplicaManager.fetch`
+reads the partitions, keeps the fetch sessions, and waits for records.
+`fetch_in_sync.py` has a fast path for followers.
 """
 
 from __future__ import annotations
@@ -12,50 +12,37 @@ from functools import partial
 from typing import Final, cast
 
 from raftlog.base.config.node import Settings
-from raftlog.base.environment import Records
 from raftlog.base.errors import (
-    ApiError,
     FetchSessionIdNotFound,
     FetchSessionTopicIdError,
     InvalidFetchSessionEpoch,
 )
-from raftlog.base.ids import NO_NODE, NodeId
 from raftlog.base.protocol.acls import Operation, ResourceType
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.fetch import (
-    ENDPOINTS_FROM,
-    PARTITIONS_PER_STEP,
     RACKS_FROM,
     TOPIC_IDS_FROM,
-    FetchedPartition,
-    FetchPartition,
     FetchRequest,
-    encode_fetch_response,
-    encode_fetch_response_in_steps,
+    FetchTarget,
     parse_fetch_request,
     parse_fetch_request_in_steps,
 )
 from raftlog.base.protocol.node_clients import is_node
-from raftlog.base.protocol.produce import NodeEndpoint, Topic
-from raftlog.base.protocol.replica_fetch import ReplicaResponses
-from raftlog.base.slices import after_steps, others_run, paced, paced_chunks, run_paced
+from raftlog.base.protocol.produce import Topic
+from raftlog.base.slices import others_run, paced, run_paced
 from raftlog.node.broker.cluster.metadata import MetadataFollower
 from raftlog.node.broker.replication.partitions.read_types import (
     ColdRead,
-    Fetched,
     FetchLimits,
-    FetchTarget,
     Isolation,
     SessionRequest,
     SessionResponse,
 )
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
-from raftlog.node.core.replication.fetch_sessions import INITIAL_EPOCH
 from raftlog.node.network.connection import RequestContext, Response
 from raftlog.node.server.answers import awaited
 from raftlog.node.server.apis.fetch_in_sync import LastReplicaFetch, suits_fast_path
-from raftlog.node.server.apis.fetch_repeated import LastFetch, may_repeat
-from raftlog.node.server.apis.produce import endpoints_of
+from raftlog.node.server.apis.fetch_responses import FetchResponses, refusal
 from raftlog.node.server.apis.recreated_topics import ReadPositions
 from raftlog.node.server.apis.vanished_brokers import VanishedBrokers
 from raftlog.node.server.authorization.access import Access
@@ -78,11 +65,9 @@ _SESSION_ERRORS: Final = (
     FetchSessionTopicIdError,
 )
 
-type _Topics = list[tuple[Topic, list[FetchedPartition]]]
-
 
 class FetchHandlers:
-    """Passes Fetch requests on to this broker's replicas, and encodes the responses."""
+    """Passes Fetch requests on to this broker's replicas."""
 
     def __init__(
         self,
@@ -99,9 +84,7 @@ class FetchHandlers:
         self._metadata = metadata
         self._quotas = quotas
         self._access = access
-        self._vanished = vanished
-        self.replication_bytes_out = 0  # Records sent to followers.
-        self.replica_responses = ReplicaResponses()
+        self.responses = FetchResponses(replicas, metadata, vanished)
 
     @answers(Api(ApiKey.FETCH, (4, 18), needs=OPEN, charge=Charge.FETCHED_BYTES, is_raw=True))
     def fetch(self, context: RequestContext, body: memoryview) -> Response | Awaitable[Response]:
@@ -112,17 +95,6 @@ class FetchHandlers:
         only has partitions that changed (KIP-227).
         """
         connection = context.connection
-        acls = None if self._access is None else self._access.acls
-        # The fast path reuses the last fetch's size limit, which a quota may change.
-        has_quotas = self._quotas is not None and self._quotas.is_active
-        last: LastFetch | None = connection.last_fetched
-        if last is not None:
-            if not has_quotas and not connection.notices:
-                response = last.answer(self._replicas, context, body, acls)
-                if response is not None:
-                    return response
-            connection.last_fetched = None
-
         if len(body) > SMALL_FETCH_BYTES_MAX:
             context.holds_connection = True
             context.cancel_on_close = True
@@ -137,36 +109,29 @@ class FetchHandlers:
             return self._fetch_in_turn(context, bytes(body))
 
         request = parse_fetch_request(body, context.api_version)
-        targets = _targets_of(request.topics)
+        targets = [target for _, some in request.topics for target in some]
         if request.replica_id < 0 and context.api_version < TOPIC_IDS_FROM:
             if connection.read_positions is None:
                 connection.read_positions = ReadPositions()
             targets = connection.read_positions.checked(targets, self._metadata.image)
-        encode = partial(self.encode, context, request)
+        encode = partial(self.responses.encode, context, request)
         session = _session_request(context, request, targets, encode)
         limits = self._limits(context, request)
         try:
             fetched = self._replicas.fetch(limits, session)
         except _SESSION_ERRORS as error:
-            return _refusal(context, error)
+            return refusal(context, error)
 
         # A follower may read all topics or none, so checking one arbitrary name is enough.
         if suits_fast_path(context.api_version, body, request) and (
             limits.may_read is None or limits.may_read("")
         ):
             connection.last_replica_fetch = LastReplicaFetch(
-                self, self._replicas, self._access, context, request, limits
+                self.responses, self._replicas, self._access, context, request, limits
             )
 
         if isinstance(fetched, SessionResponse):
-            if not has_quotas and may_repeat(context.api_version, body, request, fetched):
-                # Within a session, the response may be for another partition than the request.
-                answered_target, _ = fetched.items[0]
-                if answered_target is targets[0]:
-                    connection.last_fetched = LastFetch(
-                        context, body, request, limits, targets[0], acls
-                    )
-            return self.encode(context, request, fetched)
+            return self.responses.encode(context, request, fetched)
 
         # A client that has half-closed its connection still gets records that exist already.
         context.cancel_on_close = type(fetched) is not ColdRead
@@ -183,8 +148,8 @@ class FetchHandlers:
         version = context.api_version
         request = await run_paced(parse_fetch_request_in_steps(memoryview(body), version))
         targets: list[FetchTarget] = []
-        async for topic in paced(request.topics):
-            targets += _targets_of([topic])
+        async for _, of_topic in paced(request.topics):
+            targets += of_topic
         await others_run()  # The update of a session is one step.
         try:
             response = await awaited(
@@ -193,28 +158,9 @@ class FetchHandlers:
                 )
             )
         except _SESSION_ERRORS as error:
-            return _refusal(context, error)
+            return refusal(context, error)
 
-        topics: _Topics = []
-        leaders: set[NodeId] = set()
-        async for some in paced_chunks(response.items, PARTITIONS_PER_STEP):
-            self._add_results(topics, leaders, request, some)
-        endpoints = endpoints_of(self._metadata.image, leaders, context.listener)
-        if context.connection.notices:
-            try:
-                endpoints = self._tell_of_vanished(context, request, topics) or endpoints
-            except InvalidFetchSessionEpoch as error:
-                return _refusal(context, error)
-        buffers: list[Records] = []
-        steps = encode_fetch_response_in_steps(
-            buffers,
-            version,
-            context.correlation_id,
-            topics,
-            session_id=response.session_id,
-            node_endpoints=endpoints,
-        )
-        return await awaited(after_steps(steps, buffers))
+        return await self.responses.encode_in_slices(context, request, response)
 
     def _limits(self, context: RequestContext, request: FetchRequest) -> FetchLimits:
         is_consumer = request.replica_id < 0
@@ -262,121 +208,6 @@ class FetchHandlers:
 
         return may_read
 
-    def encode(
-        self, context: RequestContext, request: FetchRequest, response: SessionResponse
-    ) -> Response:
-        topics: _Topics = []
-        leaders: set[NodeId] = set()
-        self._add_results(topics, leaders, request, response.items)
-        if context.connection.read_positions is not None:
-            context.connection.read_positions.note(response.items, self._metadata.image)
-        endpoints = endpoints_of(self._metadata.image, leaders, context.listener) if leaders else []
-        if context.connection.notices:
-            try:
-                endpoints = self._tell_of_vanished(context, request, topics) or endpoints
-            except InvalidFetchSessionEpoch as error:
-                return _refusal(context, error)
-        return encode_fetch_response(
-            context.api_version,
-            context.correlation_id,
-            topics,
-            session_id=response.session_id,
-            node_endpoints=endpoints,
-        )
-
-    def _tell_of_vanished(
-        self, context: RequestContext, request: FetchRequest, topics: _Topics
-    ) -> list[NodeEndpoint]:
-        """Put the news of a vanished broker into a response. Return the endpoints for it, if any.
-
-        Raises InvalidFetchSessionEpoch if the session must begin again first.
-        """
-        connection = context.connection
-        if self._vanished is None or request.replica_id >= 0:
-            connection.notices = 0
-            return []
-        return self._vanished.tell_consumer(
-            connection,
-            topics,
-            has_tags=context.api_version >= ENDPOINTS_FROM,
-            is_incremental=request.session_epoch > INITIAL_EPOCH,
-        )
-
-    def _add_results(
-        self,
-        topics: _Topics,
-        leaders: set[NodeId],
-        request: FetchRequest,
-        items: Sequence[tuple[FetchTarget, Fetched]],
-    ) -> None:
-        """Add the items to the topics of a response, and note the leaders that they name."""
-        reads_committed = request.isolation_level == READ_COMMITTED
-        is_consumer = request.replica_id < 0
-        size_bytes = 0
-        topic: Topic | None = None
-        partitions: list[FetchedPartition]
-        if topics:
-            topic, partitions = topics[-1]
-        for target, fetched in items:
-            (
-                error_code,
-                high_watermark,
-                last_stable_offset,
-                log_start_offset,
-                records,
-                diverging,
-                leader_id,
-                leader_epoch,
-                nearest,
-                aborted,
-            ) = fetched
-            if records_bytes := len(records):
-                size_bytes += records_bytes
-                if is_consumer:
-                    self._replicas.sent(target.topic, target.partition, records_bytes)
-            leader = None
-            if leader_id != NO_NODE:
-                leader = (leader_id, leader_epoch)
-                leaders.add(leader_id)
-            # Consecutive partitions of a topic share one entry. Comparing identities first is
-            # cheaper than comparing two topic ids.
-            if topic is None or (topic is not target.topic and topic != target.topic):
-                topic = target.topic
-                partitions = []
-                topics.append((topic, partitions))
-            partitions.append(
-                FetchedPartition(
-                    target.partition,
-                    error_code,
-                    high_watermark,
-                    last_stable_offset,
-                    log_start_offset,
-                    records,
-                    aborted if reads_committed else None,
-                    nearest,
-                    diverging,
-                    leader,
-                )
-            )
-        if not is_consumer:
-            self.replication_bytes_out += size_bytes
-
-
-def _targets_of(topics: Sequence[tuple[Topic, Sequence[FetchPartition]]]) -> list[FetchTarget]:
-    return [
-        FetchTarget(
-            topic,
-            asked.partition,
-            asked.fetch_offset,
-            asked.size_bytes_max,
-            asked.leader_epoch,
-            asked.last_fetched_epoch,
-            asked.log_start_offset,
-        )
-        for topic, partitions in topics
-        for asked in partitions
-    ]
-
 
 def _session_request(
     context: RequestContext,
@@ -394,10 +225,4 @@ def _session_request(
         else (),
         connection=context.connection,
         encode=encode,
-    )
-
-
-def _refusal(context: RequestContext, error: ApiError) -> Response:
-    return encode_fetch_response(
-        context.api_version, context.correlation_id, (), error_code=error.code
     )

@@ -2,8 +2,7 @@
 
 Each fetch of such a follower equals its last one, except for the session epoch and the partitions
 that it names. So only these are parsed. The last authorization still holds while the principal and
-the ACLs are unchanged. `InSyncFetches` serves the fetch. `FetchHandlers` answers all other fetches,
-and encodes all error responses.
+the ACLs are unchanged. `InSyncFetches` serves the fetch. `FetchHandlers` answers all other fetches.
 
 A connection offers each request to produce_fast_path.py, which calls `LastReplicaFetch.take`.
 """
@@ -13,40 +12,28 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from time import perf_counter
-from typing import Final, Protocol
+from typing import Final
 
-from raftlog.base.protocol.fetch import FetchRequest
+from raftlog.base.protocol.fetch import FetchRequest, FetchTarget
 from raftlog.base.protocol.replica_fetch import (
     TEMPLATE_VERSION_MIN,
     ReplicaFetchTemplate,
-    ReplicaResponses,
 )
 from raftlog.node.broker.replication.partitions.read_types import (
     Fetched,
     FetchLimits,
-    FetchTarget,
     SessionResponse,
 )
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.core.replication.fetch_sessions import INITIAL_EPOCH
 from raftlog.node.network.connection import JOIN_BYTES_MAX, RequestContext, Response, Slot
+from raftlog.node.server.apis.fetch_responses import FetchResponses
 from raftlog.node.server.authorization.access import Access
 
 # A larger fetch does not become a template, because the connection keeps that fetch in memory.
 BODY_BYTES_MAX: Final = 64 * 1024
 
 logger = logging.getLogger(__name__)
-
-
-class Handlers(Protocol):
-    """The part of FetchHandlers that is used here."""
-
-    replication_bytes_out: int
-    replica_responses: ReplicaResponses
-
-    def encode(
-        self, context: RequestContext, request: FetchRequest, response: SessionResponse
-    ) -> Response: ...
 
 
 def suits_fast_path(version: int, body: memoryview, request: FetchRequest) -> bool:
@@ -71,7 +58,7 @@ class LastReplicaFetch:
 
     def __init__(
         self,
-        handlers: Handlers,
+        responses: FetchResponses,
         replicas: ReplicaManager,
         access: Access | None,
         context: RequestContext,
@@ -79,7 +66,7 @@ class LastReplicaFetch:
         limits: FetchLimits,
     ) -> None:
         """The fetch must be authorized, and `suits_fast_path` must be True for it."""
-        self._handlers = handlers
+        self._responses = responses
         self._access = access
         self._acls = None if access is None else access.acls
         # All fetches on this path share one context. It is a copy without the flags that the
@@ -112,7 +99,7 @@ class LastReplicaFetch:
             or (self._access is not None and self._access.acls is not self._acls)
         ):
             return None
-        found = self._template.match(frame, FetchTarget)
+        found = self._template.match(frame)
         if found is None:
             return None
         correlation_id, epoch, targets = found
@@ -130,15 +117,15 @@ class LastReplicaFetch:
         if size_bytes > JOIN_BYTES_MAX:  # The general encoder does not copy the records.
             self.respond(SessionResponse(session_id, items))
             return
-        handlers = self._handlers
-        handlers.replication_bytes_out += size_bytes
-        self._send(handlers.replica_responses.encode(self._correlation_id, session_id, items))
+        responses = self._responses
+        responses.replication_bytes_out += size_bytes
+        self._send(responses.for_replicas.encode(self._correlation_id, session_id, items))
 
     def respond(self, response: SessionResponse | None) -> None:
         encoded = None
         if response is not None:
             self._context.correlation_id = self._correlation_id
-            encoded = self._handlers.encode(self._context, self._request, response)
+            encoded = self._responses.encode(self._context, self._request, response)
         self._send(encoded)
 
     def fail(self, error: Exception) -> None:

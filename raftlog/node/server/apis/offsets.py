@@ -26,7 +26,8 @@ from raftlog.base.ids import TopicId
 from raftlog.base.protocol.acls import Operation, ResourceType
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import NO_SEQUENCE
-from raftlog.base.protocol.messages import Encoded, Fields, has_flexible_header
+from raftlog.base.protocol.headers import has_flexible_header
+from raftlog.base.protocol.messages import Encoded, Fields
 from raftlog.base.protocol.work_report import Raised
 from raftlog.base.slices import others_run, paced
 from raftlog.node.broker.cluster.metadata import MetadataFollower

@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -161,7 +162,7 @@ class ProduceHandler:
         request = parse_produce_request(body, context.api_version)
         if request.transactional_id == MIRROR_TRANSACTIONAL_ID and request.acks != -1:
             raise MalformedFrame("the Produce request of a mirror must have acks=all")
-        if len(request.records_at) > BATCHES_AT_ONCE_MAX:
+        if request.batch_count > BATCHES_AT_ONCE_MAX:
             context.holds_connection = True
             # A copy, because the receive buffer is reused as soon as this method returns.
             return self._produce_in_slices(context, bytes(body))
@@ -323,7 +324,8 @@ class ProduceHandler:
         self._replicas.refused_writes[error.code] += 1
         leader = None
         if error.code is ErrorCode.not_leader_or_follower:
-            leader = self._replicas.leader_of(self._name(topic, index))
+            with suppress(UnknownTopicId):  # The topic was deleted while the batch waited.
+                leader = self._replicas.leader_of(self._name(topic, index))
         record_errors = [RecordError(*item) for item in error.record_errors]
         return ProducedPartition(
             index,

@@ -1,8 +1,8 @@
-"""The fast path of Produce, for requests with the same layout as the connection's last one.
+"""The fast path of Produce, for ordinary batches to topics that the connection has written to.
 
 Nearly all requests qualify. A connection offers each request here before it calls the router:
 
-1. `take` compares the request with the last one, and finds its batches without parsing it.
+1. `take` finds the request's batches with the template of the connection's earlier requests.
 2. If all batches are ordinary (see `joint_appends.py`), they are gathered. Otherwise none is, and
    the request goes to `ProduceHandler`, which also reports what is wrong with an invalid request.
 3. At the end of the event loop's turn, the gathered batches of all connections are appended. If
@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from itertools import islice
 from time import perf_counter
 from typing import Final
 
@@ -34,18 +33,21 @@ from raftlog.base.ids import (
 )
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.frames import FRAME_LENGTH, MalformedFrame
-from raftlog.base.protocol.messages import parse_request_header
+from raftlog.base.protocol.headers import parse_request_header
 from raftlog.base.protocol.primitives import INT16
 from raftlog.base.protocol.produce import (
-    FoundRecords,
     ProducedPartition,
     ProduceRequest,
-    RepeatedRequest,
-    RepeatedResponse,
+    Topic,
     parse_produce_request,
     wait_limit_ms,
 )
-from raftlog.node.broker.replication.joint_appends import GATHERED_BYTES_MAX, JointAppends
+from raftlog.base.protocol.produce_templates import FoundBatch, ProduceTemplate
+from raftlog.node.broker.replication.joint_appends import (
+    BATCH_BYTES_MAX,
+    GATHERED_BYTES_MAX,
+    JointAppends,
+)
 from raftlog.node.broker.replication.partitions.partition import Partition
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.network.connection import RequestContext, ServerConnection, Slot
@@ -56,7 +58,11 @@ from raftlog.node.server.authorization.access import Access
 from raftlog.node.server.dispatch.quotas import QuotaMeter
 from raftlog.node.server.dispatch.router import Router
 
-REQUEST_BYTES_MAX: Final = 256 * 1024  # The fast path copies each request.
+# The fast path copies each request. Java's client puts 1 MiB of batches into one at most.
+REQUEST_BYTES_MAX: Final = 1024 * 1024 + 64 * 1024
+# For a connection that has sent a large batch. Its large requests would be copied in vain.
+SMALL_REQUEST_BYTES_MAX: Final = 256 * 1024
+TOPICS_MAX: Final = 512  # For each connection. Each takes about 300 bytes.
 VERSION_MIN: Final = 7  # `ProduceHandler` refuses zstd in older versions.
 # Batches are held behind a flush for at most this long, so that a stuck follower does not postpone
 # the start of their timeouts. It is longer than a flush of a slow disk.
@@ -64,15 +70,12 @@ HOLD_S_MAX: Final = 0.05
 
 _PRODUCE: Final = INT16.pack(ApiKey.PRODUCE)
 
-type _Outcome = tuple[int, Offset, Offset] | tuple[int, Exception]
-"""Either (partition index, first offset, log start offset) or (partition index, error)."""
+type _Partitions = Mapping[int, Partition]  # Those of one topic on this broker, by their index.
+_NO_OFFSETS: Final = (-1, -1)
 
 
-class LastRequest:
-    """The constant parts of a connection's last produce request.
-
-    The next request matches it even if it is for other partitions of the same topics.
-    """
+class KnownProducer:
+    """What a connection's produce requests have in common, and the topics that it may write to."""
 
     __slots__ = (
         "acks",
@@ -80,45 +83,43 @@ class LastRequest:
         "asks_for_one",
         "body_offset",
         "context",
-        "hosted",
         "is_transactional",
-        "names",
         "produce",
-        "repeated",
-        "response",
-        "topics",
+        "size_bytes_max",
+        "template",
     )
 
     def __init__(
         self,
         produce: ProduceFastPath,
-        frame: memoryview,
+        frame: bytes,
         body_offset: int,
         context: RequestContext,
         request: ProduceRequest,
-        hosted: list[Mapping[int, Partition]],
-        names: list[TopicName],
         acls: object,
         acks: int,
     ) -> None:
-        """Remember a request that was parsed and authorized.
-
-        `hosted` and `names` have one item for each batch: the partitions of its topic on this
-        broker, and the topic's name.
-        """
         self.produce = produce
-        self.repeated = RepeatedRequest(frame, body_offset, context.api_version, request)
-        self.topics = [(topic, len(items)) for topic, items in request.topics]
-        self.response = RepeatedResponse(context.api_version, self.topics)
+        self.template: ProduceTemplate[_Partitions] = ProduceTemplate(
+            frame, body_offset, context.api_version
+        )
         # All matching requests share this context. It has the correlation id of the first one.
         self.context = context
         self.body_offset = body_offset
-        self.hosted = hosted
-        self.names = names
-        self.acls = acls  # The value of `Access.acls` when the request was authorized.
+        self.acls = acls  # The value of `Access.acls` when the topics were authorized.
         self.acks = acks, wait_limit_ms(request)
         self.asks_for_one = request.acks == 1
         self.is_transactional = request.transactional_id is not None
+        self.size_bytes_max = REQUEST_BYTES_MAX
+
+    def is_like(self, other: KnownProducer) -> bool:
+        """True if the authorization of this object's topics also holds for the other's request."""
+        return (
+            self.template.begins_alike(other.template)
+            and self.acls is other.acls
+            and self.acks == other.acks
+            and self.context.principal is other.context.principal
+        )
 
 
 class FastPathRequest(Slot):
@@ -128,9 +129,15 @@ class FastPathRequest(Slot):
     several batches, each has a `FastPathBatch` as its sender.
     """
 
-    __slots__ = ("_index", "acks", "correlation_id", "last", "size_bytes")
+    __slots__ = ("acks", "batches", "correlation_id", "last", "size_bytes")
 
-    def __init__(self, last: LastRequest, correlation_id: int, index: int, size_bytes: int) -> None:
+    def __init__(
+        self,
+        last: KnownProducer,
+        correlation_id: int,
+        batches: list[FoundBatch[_Partitions]],
+        size_bytes: int,
+    ) -> None:
         # These four lines repeat `Slot.__init__`, because calling it would cost 0.2 µs.
         self.context = last.context
         self.arrived_s = perf_counter()
@@ -139,59 +146,63 @@ class FastPathRequest(Slot):
         self.last = last
         self.acks = last.acks
         self.correlation_id = correlation_id
+        self.batches = batches
         self.size_bytes = size_bytes
-        self._index = index
 
     def acknowledged(self, first_offset: Offset, log_start_offset: Offset) -> None:
         last = self.last
         if self.context.connection.notices:
-            last.produce.answer_outcomes(self, [(self._index, first_offset, log_start_offset)])
+            last.produce.answer_outcomes(self, [(first_offset, log_start_offset)], {})
             return
+        topic, index, _, _ = self.batches[0]
         last.produce.answer(
             self,
-            last.response.encode_one(
-                self.correlation_id, self._index, first_offset, log_start_offset
+            last.template.encode_one(
+                self.correlation_id, topic, index, first_offset, log_start_offset
             ),
         )
 
     def failed(self, error: Exception) -> None:
-        self.last.produce.answer_outcomes(self, [(self._index, error)])
+        self.last.produce.answer_outcomes(self, [_NO_OFFSETS], {0: error})
+
+
+class Outcomes:
+    """The offsets or the error of each batch of a request. The last outcome answers the request."""
+
+    __slots__ = ("errors", "left", "offsets", "request")
+
+    def __init__(self, request: FastPathRequest) -> None:
+        self.request = request
+        self.left = len(request.batches)
+        self.offsets: list[tuple[Offset, Offset]] = [_NO_OFFSETS] * self.left
+        self.errors: dict[int, Exception] = {}
+
+    def count_one(self) -> None:
+        self.left -= 1
+        if not self.left:
+            self.request.last.produce.answer_outcomes(self.request, self.offsets, self.errors)
 
 
 class FastPathBatch:
-    """The `Sender` of one batch in a request that has several.
+    """The `Sender` of one batch in a request that has several."""
 
-    The batch that gets its outcome last answers the request.
-    """
+    __slots__ = ("_outcomes", "_place", "acks")
 
-    __slots__ = ("_index", "_outcomes", "_place", "_request", "acks")
-
-    def __init__(
-        self, request: FastPathRequest, outcomes: dict[int, _Outcome], place: int, index: int
-    ) -> None:
-        self.acks = request.acks
-        self._request = request
+    def __init__(self, outcomes: Outcomes, place: int) -> None:
+        self.acks = outcomes.request.acks
         self._outcomes = outcomes
         self._place = place
-        self._index = index
 
     def acknowledged(self, first_offset: Offset, log_start_offset: Offset) -> None:
-        self._end((self._index, first_offset, log_start_offset))
+        self._outcomes.offsets[self._place] = (first_offset, log_start_offset)
+        self._outcomes.count_one()
 
     def failed(self, error: Exception) -> None:
-        self._end((self._index, error))
+        self._outcomes.errors[self._place] = error
+        self._outcomes.count_one()
 
     def timeout_left_ms(self, timeout_ms: int) -> int:
-        return self._request.timeout_left_ms(timeout_ms)
-
-    def _end(self, outcome: _Outcome) -> None:
-        outcomes = self._outcomes
-        last = self._request.last
-        outcomes[self._place] = outcome
-        if len(outcomes) == len(last.hosted):
-            last.produce.answer_outcomes(
-                self._request, [outcomes[place] for place in range(len(outcomes))]
-            )
+        return self._outcomes.request.timeout_left_ms(timeout_ms)
 
 
 class ProduceFastPath:
@@ -226,15 +237,15 @@ class ProduceFastPath:
 
         This runs for every request, so its steps are not separate functions.
         """
+        last: KnownProducer | None = connection.last_produced
         size_bytes = len(frame)
-        if size_bytes > REQUEST_BYTES_MAX:
+        if size_bytes > (REQUEST_BYTES_MAX if last is None else last.size_bytes_max):
             return None
 
-        # Match the request with the last one. Parse and authorize it again if it differs, or if
-        # the ACLs have changed, or `early.acks.enable`.
-        last: LastRequest | None = connection.last_produced
+        # Parse and authorize the request only if it does not fit the template, or if the ACLs have
+        # changed, or `early.acks.enable`.
         copy = frame.tobytes()
-        found = None if last is None else last.repeated.find_records(copy)
+        found = None if last is None else last.template.find_batches(copy)
         if (
             found is None
             or last is None
@@ -244,8 +255,8 @@ class ProduceFastPath:
             if not copy.startswith(_PRODUCE):
                 follower: LastReplicaFetch | None = connection.last_replica_fetch
                 return None if follower is None else follower.take(copy)
-            last = connection.last_produced = self._learn(connection, frame)
-            found = None if last is None else last.repeated.find_records(copy)
+            last = connection.last_produced = self._learn(connection, copy)
+            found = None if last is None else last.template.find_batches(copy)
             if last is None or found is None:
                 return None
 
@@ -264,35 +275,32 @@ class ProduceFastPath:
             appends.append()
 
         correlation_id, batches = found
-        index, start, end = batches[0]
-        request = FastPathRequest(last, correlation_id, index, size_bytes)
+        request = FastPathRequest(last, correlation_id, batches, size_bytes)
         if len(batches) == 1:
-            partition = last.hosted[0].get(index)
+            topic, index, start, end = batches[0]
+            partition = topic.value.get(index)
             if partition is None or not appends.take(
                 partition, copy, start, end, request, last.is_transactional
             ):
-                _forget_unless_leader(connection, partition)
+                _note_refusal(last, partition, end - start)
                 return None
-        elif not self._take_several(request, copy, batches):
+        elif len(batches) > BATCHES_AT_ONCE_MAX or not self._take_several(request, copy):
             return None
         self._returning.came += 1
         return request
 
-    def _take_several(
-        self, request: FastPathRequest, frame: bytes, batches: Sequence[FoundRecords]
-    ) -> bool:
+    def _take_several(self, request: FastPathRequest, frame: bytes) -> bool:
         """Gather all batches of a request, or none."""
         last = request.last
         appends = self._appends
-        outcomes: dict[int, _Outcome] = {}
+        outcomes = Outcomes(request)
         taken: list[Partition] = []
-        for place, (index, start, end) in enumerate(batches):
-            partition = last.hosted[place].get(index)
-            sender = FastPathBatch(request, outcomes, place, index)
+        for place, (topic, index, start, end) in enumerate(request.batches):
+            partition = topic.value.get(index)
             if partition is None or not appends.take(
-                partition, frame, start, end, sender, last.is_transactional
+                partition, frame, start, end, FastPathBatch(outcomes, place), last.is_transactional
             ):
-                _forget_unless_leader(last.context.connection, partition)
+                _note_refusal(last, partition, end - start)
                 # The general path handles the whole request, and would append these a second time.
                 for each in taken:
                     appends.give_back(each)
@@ -300,8 +308,8 @@ class ProduceFastPath:
             taken.append(partition)
         return True
 
-    def _learn(self, connection: ServerConnection, frame: memoryview) -> LastRequest | None:
-        """Parse and authorize a request, and return its constant parts.
+    def _learn(self, connection: ServerConnection, frame: bytes) -> KnownProducer | None:
+        """Parse and authorize a request, and add its topics to those that the connection knows.
 
         Return None if requests like this one must take the general path.
         """
@@ -312,14 +320,12 @@ class ProduceFastPath:
             _, version_max = self._router.advertised[api_key]
             if not VERSION_MIN <= version <= version_max:
                 return None
-            request = parse_produce_request(frame[body_offset:], version)
+            request = parse_produce_request(memoryview(frame)[body_offset:], version)
         except MalformedFrame:
             return None
-        if request.acks not in (-1, 1) or not request.topics:
+        if request.acks not in (-1, 1) or request.transactional_id == MIRROR_TRANSACTIONAL_ID:
             return None
-        if request.transactional_id == MIRROR_TRANSACTIONAL_ID:
-            return None
-        if len(request.records_at) > BATCHES_AT_ONCE_MAX:
+        if request.batch_count > BATCHES_AT_ONCE_MAX:
             return None
         context = RequestContext(
             connection,
@@ -330,27 +336,21 @@ class ProduceFastPath:
             connection.listener_name,
             connection.principal,
         )
-        hosted: list[Mapping[int, Partition]] = []
-        names: list[TopicName] = []
+        acls = None if self._access is None else self._access.acls
+        acks = self._replicas.required_acks(request.acks)
+        known = KnownProducer(self, frame, body_offset, context, request, acls, acks)
+        last: KnownProducer | None = connection.last_produced
+        if last is not None and last.is_like(known) and len(last.template.topics) < TOPICS_MAX:
+            known = last
         for topic, items in request.topics:
             partitions = self._replicas.partitions_of(topic)
-            if not items:
-                return None
-            first_index, _ = items[0]
-            first = partitions.get(first_index)
-            if (
-                first is None
-                or first.leading is None
-                or any(records is None for _, records in items)
-            ):
+            first = partitions.get(items[0][0]) if items else None
+            if first is None or first.leading is None:
                 return None
             if not self._may_write(context, first.name.topic, request.transactional_id):
                 return None
-            hosted += [partitions] * len(items)
-            names += [first.name.topic] * len(items)
-        acls = None if self._access is None else self._access.acls
-        acks = self._replicas.required_acks(request.acks)
-        return LastRequest(self, frame, body_offset, context, request, hosted, names, acls, acks)
+            known.template.add(topic, partitions)
+        return known
 
     def _may_write(
         self, context: RequestContext, topic: TopicName, transactional_id: str | None
@@ -378,23 +378,33 @@ class ProduceFastPath:
             self._is_scheduled = True
             self._loop.call_soon(self._end_turn)
 
-    def answer_outcomes(self, request: FastPathRequest, outcomes: Sequence[_Outcome]) -> None:
-        """Answer a request with several batches, with errors, or with news of a vanished broker."""
+    def answer_outcomes(
+        self,
+        request: FastPathRequest,
+        offsets: Sequence[tuple[Offset, Offset]],
+        errors: Mapping[int, Exception],
+    ) -> None:
+        """Answer a request with several batches, with errors, or with news of a vanished broker.
+
+        `offsets` has the first offset and the log start offset of each batch, and `errors` the
+        error of each failed one by its place in the request.
+        """
         last = request.last
-        offsets = [outcome for outcome in outcomes if len(outcome) == 3]
-        if len(offsets) == len(outcomes) and not last.context.connection.notices:
-            self.answer(request, last.response.encode(request.correlation_id, offsets))
+        batches = request.batches
+        if not errors and not last.context.connection.notices:
+            self.answer(request, last.template.encode(request.correlation_id, batches, offsets))
             return
 
-        # An outcome with three items is a success: see `_Outcome`.
-        produced = [
-            ProducedPartition(outcome[0], 0, outcome[1], NO_TIMESTAMP, outcome[2])
-            if len(outcome) == 3
-            else self._handler.refused(name, *outcome)
-            for name, outcome in zip(last.names, outcomes, strict=True)
-        ]
-        remaining = iter(produced)
-        topics = [(topic, list(islice(remaining, count))) for topic, count in last.topics]
+        topics: list[tuple[Topic, list[ProducedPartition]]] = []
+        for place, (known, index, _, _) in enumerate(batches):
+            if not topics or topics[-1][0] != known.topic:
+                topics.append((known.topic, []))
+            first_offset, log_start_offset = offsets[place]
+            topics[-1][1].append(
+                self._handler.refused(known.topic, index, errors[place])
+                if place in errors
+                else ProducedPartition(index, 0, first_offset, NO_TIMESTAMP, log_start_offset)
+            )
         response = self._handler.encode(last.context, topics, correlation_id=request.correlation_id)
         self.answer(request, FRAME_LENGTH.pack(len(response)) + response)
 
@@ -473,10 +483,10 @@ class ProduceFastPath:
             connection.send_answers()
 
 
-def _forget_unless_leader(connection: ServerConnection, partition: Partition | None) -> None:
-    """Forget the last request if this broker does not lead the partition.
-
-    The topic may have been deleted and created again, so that the remembered partitions are stale.
-    """
+def _note_refusal(last: KnownProducer, partition: Partition | None, size_bytes: int) -> None:
+    """Learn from a batch of this size that could not be gathered."""
     if partition is None or partition.leading is None:
-        connection.last_produced = None
+        # The topic may have been created again, so that the remembered partitions are stale.
+        last.context.connection.last_produced = None
+    elif size_bytes > BATCH_BYTES_MAX:
+        last.size_bytes_max = SMALL_REQUEST_BYTES_MAX

@@ -25,8 +25,8 @@ from raftlog.base.protocol.acls import Operation
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.fetch import (
     FetchedPartition,
-    FetchPartition,
     FetchRequest,
+    FetchTarget,
     encode_fetch_response,
     parse_fetch_request,
 )
@@ -126,7 +126,7 @@ class MetadataLogHandlers:
             node_endpoints=self._leader_endpoints(),
         )
 
-    async def _wait_for_records(self, request: FetchRequest, asked: FetchPartition) -> None:
+    async def _wait_for_records(self, request: FetchRequest, asked: FetchTarget) -> None:
         """Wait until there are records to return, the leadership changes, or the time is over."""
         wait_ms = min(request.wait_ms_max, WAIT_MS_MAX)
         if len(self._observers) >= GATHER_OBSERVERS_MIN and self._refusal(asked) is None:
@@ -150,10 +150,10 @@ class MetadataLogHandlers:
                 with contextlib.suppress(asyncio.CancelledError):
                     await committed
 
-    def _would_wait(self, asked: FetchPartition) -> bool:
+    def _would_wait(self, asked: FetchTarget) -> bool:
         return self._refusal(asked) is None and asked.fetch_offset == self._quorum.high_watermark
 
-    def _read(self, request: FetchRequest, asked: FetchPartition) -> FetchedPartition:
+    def _read(self, request: FetchRequest, asked: FetchTarget) -> FetchedPartition:
         leadership = self._quorum.leadership
         leader = (leadership.leader_id, leadership.epoch)
         refusal = self._refusal(asked)
@@ -203,7 +203,7 @@ class MetadataLogHandlers:
             asyncio.get_running_loop().call_soon(self._read_in_turn.pop, key)
         return self._read_in_turn[key]
 
-    def _refusal(self, asked: FetchPartition) -> ErrorCode | None:
+    def _refusal(self, asked: FetchTarget) -> ErrorCode | None:
         """Return the error for a fetch, or None.
 
         An observer's first fetch has epoch 0; it learns the epoch from the error's response.
@@ -233,7 +233,7 @@ class MetadataLogHandlers:
             return None
         return epoch, min(end_offset, self._quorum.high_watermark)
 
-    def _observe(self, request: FetchRequest, asked: FetchPartition) -> None:
+    def _observe(self, request: FetchRequest, asked: FetchTarget) -> None:
         """Record the progress of an observer, for DescribeQuorum."""
         if request.replica_id < 0:
             return
@@ -318,9 +318,7 @@ class MetadataLogHandlers:
             "position": asked.position,
             "unaligned_records": b"",
         }
-        request = FetchPartition(
-            asked.partition, asked.current_leader_epoch, 0, -1, -1, size_bytes_max
-        )
+        request = FetchTarget(topic, asked.partition, 0, size_bytes_max, asked.current_leader_epoch)
         refusal = (
             ErrorCode.unknown_topic_or_partition
             if topic != METADATA_TOPIC
@@ -415,7 +413,7 @@ class MetadataLogHandlers:
         )
 
 
-def _metadata_partition(request: FetchRequest) -> FetchPartition | None:
+def _metadata_partition(request: FetchRequest) -> FetchTarget | None:
     """Return the partition of the metadata log if the request asks for nothing else, or None."""
     if len(request.topics) != 1:
         return None
@@ -427,7 +425,7 @@ def _metadata_partition(request: FetchRequest) -> FetchPartition | None:
     )
 
 
-def _unknown(topic: object, asked: FetchPartition) -> FetchedPartition:
+def _unknown(topic: object, asked: FetchTarget) -> FetchedPartition:
     by_id = isinstance(topic, uuid.UUID)
     return FetchedPartition(
         asked.partition,

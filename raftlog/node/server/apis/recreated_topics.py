@@ -20,7 +20,8 @@ from typing import Final, NamedTuple
 
 from raftlog.base.errors import ErrorCode
 from raftlog.base.ids import NO_LEADER_EPOCH, Offset, TopicId, TopicName
-from raftlog.node.broker.replication.partitions.read_types import Fetched, FetchTarget
+from raftlog.base.protocol.fetch import FetchTarget
+from raftlog.node.broker.replication.partitions.read_types import Fetched
 from raftlog.node.core.metadata.image import MetadataImage
 
 PARTITIONS_MAX: Final = 200  # For each connection, so that it needs little memory.

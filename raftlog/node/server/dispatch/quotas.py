@@ -20,12 +20,8 @@ from raftlog.base.errors import ErrorCode
 from raftlog.base.ids import NO_NODE
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.fetch import parse_fetch_request
-from raftlog.base.protocol.messages import (
-    Fields,
-    decode_response,
-    encode_response,
-    response_body_offset,
-)
+from raftlog.base.protocol.headers import response_body_offset
+from raftlog.base.protocol.messages import Fields, decode_response, encode_response
 from raftlog.base.protocol.schemas import api_message
 from raftlog.node.broker.cluster.metadata import MetadataFollower
 from raftlog.node.core.metadata.image import MetadataDelta, MetadataImage

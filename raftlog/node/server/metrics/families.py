@@ -145,7 +145,7 @@ FIGURES: Final[tuple[Figure, ...]] = (
     (
         "kafka_server_replication_bytes_out_total",
         "Bytes of records that followers fetched here.",
-        lambda node: _present(node.broker).fetches.replication_bytes_out,
+        lambda node: _present(node.broker).fetches.responses.replication_bytes_out,
     ),
     (
         "kafka_server_replica_manager_producer_id_count",
@@ -321,7 +321,7 @@ def families(node: Node) -> Generator[None, None, list[Any]]:
         if role is not None
         for listener in role.listeners.values()
     ]
-    found.append(_requests([listener.latencies for listener in listeners]))
+    found.extend(_requests([listener.latencies for listener in listeners]))
     if node.broker is not None:
         found.append(_flush_times(node.broker))
         found.append(_faults(node))
@@ -407,12 +407,14 @@ def _loop_holds(watch: LoopWatch) -> Any:
     )
 
 
-def _requests(of_listeners: Iterable[Latencies]) -> Any:
+def _requests(of_listeners: Iterable[Latencies]) -> list[Any]:
     """Return the requests of all listeners together, by API."""
-    from prometheus_client.core import HistogramMetricFamily
+    from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily
 
     text = "Time from a request to its response. A fetch may wait for records."
     family = HistogramMetricFamily("kafka_network_request_seconds", text, labels=["api"])
+    text = "Requests that no fast path has taken. Only Produce and Fetch have one."
+    general = CounterMetricFamily("kafka_network_general_path_requests", text, labels=["api"])
     together: defaultdict[int, Latency] = defaultdict(Latency)
     for latencies in of_listeners:
         for api_key, latency in latencies.items():
@@ -421,6 +423,7 @@ def _requests(of_listeners: Iterable[Latencies]) -> Any:
                 one + other for one, other in zip(total.counts, latency.counts, strict=True)
             ]
             total.total_s += latency.total_s
+            total.general_count += latency.general_count
     bounds = [*map(str, LATENCY_BUCKETS_S), "+Inf"]
     for api_key, latency in sorted(together.items()):
         family.add_metric(
@@ -428,7 +431,8 @@ def _requests(of_listeners: Iterable[Latencies]) -> Any:
             list(zip(bounds, accumulate(latency.counts), strict=True)),
             latency.total_s,
         )
-    return family
+        general.add_metric([api_name(api_key)], latency.general_count)
+    return [family, general]
 
 
 def _topic_families(broker: BrokerRole) -> Generator[None, None, list[Any]]:

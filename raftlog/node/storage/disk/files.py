@@ -51,7 +51,6 @@ from raftlog.base.system.files import (
 from raftlog.base.system.locks import try_lock
 from raftlog.node.storage.disk.disk_waits import OS_WAITS
 from raftlog.node.storage.disk.file_ranges import (
-    CACHED_FOR_S,
     FilePin,
     OsFileRange,
     has_room_for_pin,
@@ -133,7 +132,7 @@ class _Syncs:
 class OsFile:
     """One open file; see `environment.File`."""
 
-    __slots__ = ("_cached", "_fd", "_pages", "_path", "_pin", "_supports_zero_copy", "_syncs")
+    __slots__ = ("_fd", "_pages", "_path", "_pin", "_supports_zero_copy", "_syncs")
 
     def __init__(self, path: str, fd: int) -> None:
         self._path = path
@@ -141,9 +140,6 @@ class OsFile:
         self._syncs = _Syncs()
         self._pages = page_cache.Pages(fd)
         self._supports_zero_copy: bool | None = None
-        # The offset and size of the last range that `zero_copy_range` has found in the cache, and
-        # when.
-        self._cached = (0, 0, 0.0)
         self._pin: weakref.ref[FilePin] | None = None
 
     def size(self) -> int:
@@ -267,13 +263,9 @@ class OsFile:
                 return b""
             pin = FilePin(self, self._path)
             self._pin = weakref.ref(pin)
-        now_s = time.monotonic()
-        cached_offset, cached_bytes, cached_s = self._cached
-        if cached_offset != offset or cached_bytes != size_bytes or now_s > cached_s + CACHED_FOR_S:
-            if not self.is_cached(offset, size_bytes):
-                return None
-            self._cached = (offset, size_bytes, now_s)
-            cached_s = now_s
+        cached_s = time.monotonic()
+        if not self.is_cached(offset, size_bytes):
+            return None
         return OsFileRange(pin, offset, size_bytes, head, cached_s)
 
     async def load(self, offset: int, size_bytes: int) -> None:

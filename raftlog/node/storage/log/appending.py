@@ -43,15 +43,11 @@ from raftlog.base.protocol.batches import (
 from raftlog.node.core.log.producers import AppendedBatch
 from raftlog.node.core.log.transactions import Verification
 from raftlog.node.core.log.unknown_producers import UnknownProducers
-from raftlog.node.storage.log.log_state import LogState
+from raftlog.node.storage.log.log_state import KEPT_BYTES_MAX, LogState
 from raftlog.node.storage.segments.indexes import index_end
 from raftlog.node.storage.segments.log_segments import OFFSET_MAX
 from raftlog.node.storage.segments.markers import end_marker
 from raftlog.node.storage.segments.segment import Segment
-
-# The largest append that a leader keeps in memory for its followers. For a larger one, reading the
-# file costs little more than copying the bytes.
-LAST_APPEND_BYTES_MAX: Final = 8 * 1024
 
 # Indexes into `HeaderFields`, which has the fields of `BatchHeader`.
 _BASE_OFFSET: Final = 0
@@ -133,7 +129,7 @@ class LogAppends(LogState):
         RecordListTooLarge, UnsupportedForMessageFormat, OutOfOrderSequenceNumber,
         InvalidProducerEpoch, InvalidTxnState, NotEnoughReplicas, KafkaStorageError.
         """
-        self.keeps_last_append = is_fetched_next
+        self.keeps_batches = is_fetched_next
         view = records if type(records) is memoryview else memoryview(records)
         config = self.config
         from_client = origin == AppendOrigin.CLIENT
@@ -258,7 +254,7 @@ class LogAppends(LogState):
         The caller has checked the batches. They fit into one segment, and keep their own
         timestamps. The other arguments are those of `append_as_leader`. Raises KafkaStorageError.
         """
-        self.keeps_last_append = is_fetched_next
+        self.keeps_batches = is_fetched_next
         first_offset = base_offset = self.log_end_offset
         size_bytes = 0
         placed: list[_Placed] = []
@@ -424,7 +420,7 @@ class LogAppends(LogState):
             self.roll(self.log_end_offset if within_reach else placed[0][_PLACED_OFFSET])
 
         kept = None
-        if self.keeps_last_append and size_bytes <= LAST_APPEND_BYTES_MAX:
+        if self.keeps_batches and size_bytes <= KEPT_BYTES_MAX:
             kept = b"".join(buffers)
             buffers = (kept,)
         segment = segments.active
@@ -462,15 +458,15 @@ class LogAppends(LogState):
                 )
                 if aborted is not None:
                     segments.add_aborted(aborted)
-        self.last_append = (
+        self.kept = (
             None if kept is None else (self.log_end_offset, last_offset + 1, segments.changes, kept)
         )
         self.log_end_offset = last_offset + 1
 
-    def forget_last_append(self) -> None:
-        """Free the copy of the last append, and keep none until a leader's append asks for it."""
-        self.keeps_last_append = False
-        self.last_append = None
+    def forget_kept(self) -> None:
+        """Free the batches in memory, and keep none until a leader's append asks for it."""
+        self.keeps_batches = False
+        self.kept = None
 
     def _leave_missing_segment(self) -> bool:
         """Switch to a new file if the file of the active segment is missing.

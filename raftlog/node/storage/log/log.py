@@ -391,16 +391,6 @@ class Log(LogAppends, DerivedFiles, TieredLog):
         except StorageError as error:
             raise self._fail(error) from error
 
-    @property
-    def is_settled(self) -> bool:
-        """True if all records may be acknowledged: fewer than `flush.messages` are not on disk."""
-        return self.log_end_offset - self.flusher.synced_offset < self.config.flush_messages
-
-    @property
-    def settled_offset(self) -> Offset:
-        """The end of the records that may be acknowledged."""
-        return self.log_end_offset if self.is_settled else self.flusher.synced_offset
-
     async def sync_later(self) -> bool:
         """Bring the records that are there now to disk, off the event loop.
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from typing import Final
 
 from raftlog.base.compiled import mypyc_attr
 from raftlog.base.config.topic import TopicConfig
-from raftlog.base.environment import Clock
+from raftlog.base.environment import Buffer, Clock
 from raftlog.base.errors import KafkaStorageError, StorageError
 from raftlog.base.ids import NO_UUID, Offset, TopicId, TopicPartition
 from raftlog.node.core.log.epochs import EpochCache
@@ -18,6 +19,9 @@ from raftlog.node.storage.disk.handles import PartitionDirectory
 from raftlog.node.storage.log.flushing import LogFlusher
 from raftlog.node.storage.log.loading import Loaded
 from raftlog.node.storage.segments.log_segments import LogSegments
+
+# For more bytes, reading the file costs little more than copying them.
+KEPT_BYTES_MAX: Final = 8 * 1024
 
 logger = logging.getLogger(__name__)
 deletions = logging.getLogger("raftlog.node.storage.deletions")
@@ -29,7 +33,11 @@ def _ignore(*_: object) -> None:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class LogState:
-    """The segments, leader epochs and producers of one log, and where it begins and ends."""
+    """The segments, leader epochs and producers of one log, and where it begins and ends.
+
+    Compiled code reads a field directly only if the variable has this type. Through the type `Log`,
+    which is not compiled, it looks the field up by its name.
+    """
 
     def __init__(
         self,
@@ -98,11 +106,12 @@ class LogState:
         # Sockets may refer to the pages of records below it. See zero_copy.py.
         self.zero_copy_end_offset: Offset = 0
         self.allows_zero_copy = True  # False while the log is prepared for a truncation.
-        # True if a small append is kept in memory, because followers will fetch it next.
-        self.keeps_last_append = False
-        # That append is (first offset, end offset, `segments.changes`, batches). `read` uses it
-        # only while the log end offset and `segments.changes` still match.
-        self.last_append: tuple[Offset, Offset, int, bytes] | None = None
+        # True if the last small append or read stays in memory. The followers of a partition
+        # usually fetch the same batches one after the other, and so do its groups.
+        self.keeps_batches = False
+        # They are (start offset, end offset, `segments.changes`, batches). `read` returns them for
+        # the same offsets, while `segments.changes` is the same.
+        self.kept: tuple[Offset, Offset, int, Buffer] | None = None
         # True after a disk error that may have left the files different from the state in memory.
         self.failed = False
 
@@ -159,6 +168,16 @@ class LogState:
         if self.log_start_offset >= local_offset or not self.config.remote_storage_enable:
             return False
         return not self._snapshots.has(local_offset)
+
+    @property
+    def is_settled(self) -> bool:
+        """True if all records may be acknowledged: fewer than `flush.messages` are not on disk."""
+        return self.log_end_offset - self.flusher.synced_offset < self.config.flush_messages
+
+    @property
+    def settled_offset(self) -> Offset:
+        """The end of the records that may be acknowledged."""
+        return self.log_end_offset if self.is_settled else self.flusher.synced_offset
 
     @property
     def directory(self) -> str:

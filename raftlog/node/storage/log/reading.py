@@ -7,6 +7,7 @@ from raftlog.base.errors import CorruptMessage, OffsetOutOfRange, StorageError
 from raftlog.base.ids import LeaderEpoch, Offset, ProducerId
 from raftlog.base.protocol.batches import parse_header
 from raftlog.node.storage.log.log_checks import LogChecks
+from raftlog.node.storage.log.log_state import KEPT_BYTES_MAX
 from raftlog.node.storage.segments.log_segments import EndsEarly
 
 
@@ -38,20 +39,26 @@ class LogReads(LogChecks):
             return b""
         if self.damage.ranges:
             end_offset = self.damage.readable_end(start_offset, end_offset, self.topic_partition)
-        bound = end_offset if end_offset < self.log_end_offset else None
-        if self.last_append is not None and bound is None:
-            first_offset, kept_end_offset, changes, batches = self.last_append
+        end_offset = min(end_offset, self.log_end_offset)
+        changes = self.segments.changes
+        if self.kept is not None:
+            kept_start_offset, kept_end_offset, kept_changes, kept = self.kept
             if (
-                first_offset == start_offset
-                and kept_end_offset == self.log_end_offset
-                and changes == self.segments.changes
-                and len(batches) <= size_bytes_max
+                kept_start_offset == start_offset
+                and kept_end_offset == end_offset
+                and kept_changes == changes
+                and len(kept) <= size_bytes_max
             ):
-                return batches
+                return kept
+        bound = end_offset if end_offset < self.log_end_offset else None
         try:
-            return self.segments.read(start_offset, size_bytes_max, bound, minimum_one_batch)
+            batches = self.segments.read(start_offset, size_bytes_max, bound, minimum_one_batch)
         except (StorageError, CorruptMessage) as error:
             raise self.suspect_read(start_offset, str(error)) from error
+        # With a smaller limit, the result might be only a part of what the next reader wants.
+        if self.keeps_batches and batches and len(batches) <= KEPT_BYTES_MAX < size_bytes_max // 2:
+            self.kept = (start_offset, end_offset, changes, batches)
+        return batches
 
     async def read_cold(
         self,

@@ -39,7 +39,6 @@ from raftlog.node.storage.segments.copying import copy_segment
 from raftlog.node.storage.segments.index_checks import names_batch
 from raftlog.node.storage.segments.segment import Segment
 from raftlog.node.storage.segments.segment_checks import SEARCH_BYTES
-from raftlog.node.storage.segments.segment_files import IndexedRange
 from raftlog.node.storage.segments.stepwise_reads import Steps, run_cached, run_cold
 
 # Copying a smaller range is cheaper than the additional system calls.
@@ -101,26 +100,6 @@ def _bytes_from(segment: Segment, offset: Offset) -> int:
     return segment.size_bytes - position
 
 
-def look_ahead(log: Log, offset: Offset, high_watermark: Offset) -> None:
-    """Find the next range while the consumer receives the one that begins at `offset`.
-
-    The segment and its file cache the result, and the next `read_range` uses it if it is still
-    valid. Errors are ignored, because that read finds them again. This never waits for the disk.
-    """
-    segment = log.segments.holding(offset)
-    last = segment.last_range
-    if (
-        last is not None
-        and last.offset == offset
-        and segment.is_index_loaded
-        and log.allows_zero_copy
-    ):
-        with contextlib.suppress(StorageError, CorruptMessage):
-            found = _indexed_range(segment, last.next_offset, last.size_bytes_max, high_watermark)
-            if found is not None:
-                segment.file.zero_copy_range(*found)
-
-
 def _large_segment(
     log: Log, start_offset: Offset, size_bytes_max: int, end_offset: Offset
 ) -> Segment | None:
@@ -150,15 +129,6 @@ def _indexed_range(
 
     Return None unless the offset index has both ends of the range, as it does for large batches.
     """
-    last = segment.last_range
-    if (
-        last is not None
-        and last.offset == offset
-        and last.size_bytes_max == size_bytes_max
-        and last.next_offset <= end_offset
-    ):
-        return last.place
-
     index = segment.index
     file = segment.file
     start = index.position_reaching(offset)
@@ -187,11 +157,7 @@ def _indexed_range(
     # If the following batch also fits, the range is shorter than that of `Log.read`.
     if end + size_at(following) <= start + size_bytes_max:
         return None
-
-    next_offset, _, _, _, _ = READING_HEADER.unpack_from(following)
-    place = (start, end - start, head)
-    segment.last_range = IndexedRange(offset, size_bytes_max, next_offset, place)
-    return place
+    return start, end - start, head
 
 
 def _committed_range(

@@ -243,7 +243,6 @@ class Segment(CheckedSegment):
         self._is_newest_known = True
         self._is_damage_reported = False
         self._hints.clear()
-        self.last_range = None
 
     def adopt_aborted(self, aborted: AbortedIndex) -> None:
         """Replace the index of aborted transactions.
@@ -315,7 +314,6 @@ class Segment(CheckedSegment):
         del self._recent_ends[keep:], self._recent_positions[keep:]
         self._hints.clear()
         self.record_times = []
-        self.last_range = None
         if size_bytes == 0:
             self.first_timestamp_ms = None
         self._restore_max_timestamp()

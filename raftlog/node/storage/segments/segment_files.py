@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
 from raftlog.base.compiled import mypyc_attr
-from raftlog.base.environment import Buffer, File
+from raftlog.base.environment import File
 from raftlog.base.errors import DiskFull, StorageError
 from raftlog.base.ids import NO_TIMESTAMP, Offset
 from raftlog.base.protocol.batches import BatchHeader
@@ -46,18 +46,6 @@ class RecordTimes(NamedTuple):
     start_offset: Offset
     end_offset: Offset
     largest_ms: int
-
-
-class IndexedRange(NamedTuple):
-    """The batches that a read at `offset` with `size_bytes_max` finds.
-
-    The batch after them begins with `next_offset`.
-    """
-
-    offset: Offset
-    size_bytes_max: int
-    next_offset: Offset
-    place: tuple[int, int, Buffer]  # Their position, their size, and their first bytes.
 
 
 def file_name(base_offset: Offset, suffix: str) -> str:
@@ -106,7 +94,6 @@ class SegmentFiles:
         "index_end",
         "index_interval_bytes",
         "is_removed",
-        "last_range",
         "marked_bytes",
         "max_timestamp_ms",
         "max_timestamp_offset",
@@ -181,7 +168,6 @@ class SegmentFiles:
         self._recent_positions = array("I")  # ... and where the batch begins.
         self._hints: dict[Offset, int] = {}
         # The last zero-copy read, until the file is truncated or closed. See `reads/zero_copy.py`.
-        self.last_range: IndexedRange | None = None
 
     def path(self, suffix: str = LOG_SUFFIX) -> str:
         return f"{self._directory.path}/{file_name(self.base_offset, suffix)}{self.stage}"
@@ -213,7 +199,6 @@ class SegmentFiles:
         return not files.exists(self.path()) and files.exists(self._directory.path)
 
     def release(self) -> None:
-        self.last_range = None
         if self._file is not None:
             self._file.close()
             self._file = None

@@ -15,7 +15,8 @@ from raftlog.base.background import cancel_and_wait
 from raftlog.base.codes import ApiKey
 from raftlog.base.errors import RaftlogError
 from raftlog.base.protocol.frames import FRAME_LENGTH
-from raftlog.base.protocol.messages import decode_request, decode_response, parse_request_header
+from raftlog.base.protocol.headers import parse_request_header
+from raftlog.base.protocol.messages import decode_request, decode_response
 
 from ..links import HOST
 from .traffic import COMMITS, WATCHED, Traffic, errors_of

@@ -14,6 +14,7 @@ from raftlog.node.broker.replication.partitions.partition import Partition
 from raftlog.node.core.replication.fetch_sessions import INITIAL_EPOCH, NO_SESSION
 from raftlog.node.network.peers import PeerConnection
 from raftlog.node.storage.log.appending import UnverifiedBatch
+from raftlog.node.storage.log.log_state import LogState
 
 logger = logging.getLogger(__name__)
 
@@ -93,13 +94,13 @@ class FollowedPartition:
         partition = self.partition
         following = self.partition.following
         assert following is not None
-        log = partition.log
+        log: LogState = partition.log
         if len(records):
             start_offset = log.local_start_offset
             if start_offset == log.log_end_offset or log.log_end_offset <= leader_start_offset:
                 self._start_in_batch(records)
             try:
-                log.append_as_follower(
+                partition.log.append_as_follower(
                     records, verified_offset=self.verified_offset, leader_epoch=self.leader_epoch
                 )
             finally:
@@ -218,7 +219,7 @@ class FollowedPartition:
 
         It is the same object until the log changes.
         """
-        log = self.partition.log
+        log: LogState = self.partition.log
         end_offset = log.log_end_offset
         start_offset = log.log_start_offset
         offsets = (end_offset, start_offset)
@@ -242,7 +243,7 @@ class FollowedPartition:
 
     def is_outdated(self) -> bool:
         """True if the log has changed since `encode`."""
-        log = self.partition.log
+        log: LogState = self.partition.log
         return self._encoded_offsets != (log.log_end_offset, log.log_start_offset)
 
     def forget(self) -> None:

@@ -23,6 +23,7 @@ from raftlog.base.background import BackgroundTasks, OccasionalWork
 from raftlog.base.environment import Clock, FileRange
 from raftlog.base.errors import ApiError, NotLeaderOrFollower, StoreError
 from raftlog.base.ids import Offset, TopicPartition
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.base.slices import Turns
 from raftlog.node.broker.replication.partitions.archive_interface import (
     READ_BYTES_MAX,
@@ -34,7 +35,6 @@ from raftlog.node.broker.replication.partitions.read_types import (
     Connection,
     Fetched,
     FetchLimits,
-    FetchTarget,
     Isolation,
     ResponseMemory,
 )

@@ -4,29 +4,27 @@ Nearly all fetches need no more than this. A partition that can't be read at onc
 memory and the time of this turn of the event loop, is left to cold_reads.py. But a consumer's fetch
 that already has some records does not wait for memory: it is answered with those records.
 
-`read_all` handles every case. `read_range` is a shortcut for a consumer that catches up, and
-`read_in_step` for a follower that is in sync.
+`read_all` handles every case. `read_in_step` is a shortcut for a follower that is in sync.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from raftlog.base.environment import Buffer, Clock, FileRange
+from raftlog.base.environment import Buffer, Clock
 from raftlog.base.errors import (
     ApiError,
     ErrorCode,
-    KafkaStorageError,
     NotLeaderOrFollower,
     StorageError,
     TopicAuthorizationFailed,
 )
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_NODE, NodeId, TopicId, TopicName
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.base.slices import at_once
 from raftlog.node.broker.replication.leader.follower_progress import FollowerProgress
-from raftlog.node.broker.replication.leader.open_fetch import Fetch, release
+from raftlog.node.broker.replication.leader.open_fetch import Fetch
 from raftlog.node.broker.replication.leader.read_results import (
     ReadResults,
     moved_to_archive,
@@ -48,13 +46,10 @@ from raftlog.node.broker.replication.leader.read_turns import (
 )
 from raftlog.node.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.node.broker.replication.partitions.partition import Partition
-from raftlog.node.broker.replication.partitions.read_types import (
-    Fetched,
-    FetchLimits,
-    FetchTarget,
-)
+from raftlog.node.broker.replication.partitions.read_types import Fetched, FetchLimits
 from raftlog.node.core.replication.leader import LeaderState
 from raftlog.node.core.replication.readers import nearest_replica
+from raftlog.node.storage.log.log_state import LogState
 from raftlog.node.storage.reads import zero_copy
 from raftlog.node.storage.reads.consumer_reads import (
     has_record,
@@ -91,33 +86,6 @@ class CachedReads:
         self._checks_left = 0
         self._is_cut_short = False  # The current pass has left out records for lack of memory.
 
-    def read_range(
-        self, partition: Partition, limits: FetchLimits, target: FetchTarget
-    ) -> Fetched | None:
-        """Return a consumer's result if it is a large enough range of a local file.
-
-        Otherwise return None. The caller then uses `FetchService.serve`, which handles every case.
-        """
-        if target.fetch_offset < partition.log.segments.bases[0] or self._turns.is_used_up:
-            return None
-        self._checks_left = CHECKED_AT_ONCE_MAX
-        try:
-            result = self._read(partition, limits, target, 0, None)
-        except (KafkaStorageError, StorageError) as error:
-            self._results.failed(target, error)  # The disk may not report it a second time.
-            return None
-        except ApiError:
-            return None
-        if result is None:
-            return None
-        if not isinstance(result.records, FileRange) or len(result.records) < limits.size_bytes_min:
-            release(limits, result.records)
-            return None
-        asyncio.get_running_loop().call_soon(
-            zero_copy.look_ahead, partition.log, target.fetch_offset, partition.high_watermark
-        )
-        return result
-
     def read_in_step(
         self, partition: Partition, target: FetchTarget, size_bytes_max: int
     ) -> Fetched | None:
@@ -126,13 +94,13 @@ class CachedReads:
         Return None if records exist, but none can be read at once and within the size limit. The
         caller then uses `FetchService.resume`, which handles every case.
         """
-        log = partition.log
+        log: LogState = partition.log
         if target.fetch_offset == log.log_end_offset:
             return partition.fetched(b"")
         if size_bytes_max <= 0:
             return None
         try:
-            records = log.read(
+            records = partition.log.read(
                 target.fetch_offset, size_bytes_max=size_bytes_max, end_offset=log.log_end_offset
             )
         except (ApiError, StorageError) as error:
@@ -238,6 +206,7 @@ class CachedReads:
         `has_reserved` is True if `size_bytes` includes room for cold targets.
         """
         leading = partition.leading
+        log: LogState = partition.log
         # Fast path: most fetches reach the leader, and `require_readable` would add 0.15 µs.
         if (
             leading is None
@@ -249,6 +218,15 @@ class CachedReads:
             leading = require_readable(partition, limits, target)
             if self._would_wait_in_vain(partition, limits, target):
                 return Fetched(NotLeaderOrFollower.code)  # Without a hint, which may be stale.
+        elif (
+            target.fetch_offset == leading.high_watermark
+            and limits.replica_id < 0
+            and target.last_fetched_epoch == NO_LEADER_EPOCH
+            and not self._is_rack_aware
+            and target.fetch_offset >= log.local_start_offset
+        ):
+            # A consumer has all records. Without a session, most of its partitions are like this.
+            return partition.fetched(b"")
         if self._is_rack_aware and leading is not None and limits.rack:
             nearest = self._nearest(leading, limits, target)
             if nearest != NO_NODE:
@@ -260,7 +238,7 @@ class CachedReads:
         if diverging is not None:
             return partition.fetched(b"", diverging)
         # The offset is in range, but below the local log: its records are only in the archive.
-        if target.fetch_offset < partition.log.local_start_offset:
+        if target.fetch_offset < log.local_start_offset:
             return moved_to_archive(partition) if limits.replica_id >= 0 else None
         if limits.replica_id >= 0 and now_ms is not None:
             assert leading is not None

@@ -29,6 +29,7 @@ from raftlog.base.errors import (
     StorageError,
 )
 from raftlog.base.ids import Offset
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.base.slices import in_slices
 from raftlog.node.broker.replication.leader.archive_fetches import ArchiveFetches
 from raftlog.node.broker.replication.leader.open_fetch import Fetch
@@ -54,12 +55,7 @@ from raftlog.node.broker.replication.leader.read_turns import (
 from raftlog.node.broker.replication.partitions.archive_interface import ArchiveInterface
 from raftlog.node.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.node.broker.replication.partitions.partition import Partition
-from raftlog.node.broker.replication.partitions.read_types import (
-    Fetched,
-    FetchLimits,
-    FetchTarget,
-    Isolation,
-)
+from raftlog.node.broker.replication.partitions.read_types import Fetched, FetchLimits, Isolation
 from raftlog.node.storage.log.log import Log
 from raftlog.node.storage.reads import zero_copy
 from raftlog.node.storage.reads.consumer_reads import (

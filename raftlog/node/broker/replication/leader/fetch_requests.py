@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from raftlog.base.environment import Environment
 from raftlog.base.errors import ErrorCode, FetchSessionIdNotFound
 from raftlog.base.ids import NO_NODE, Offset
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.broker.replication.leader.fetch_service import FetchService
 from raftlog.node.broker.replication.leader.open_fetch import Fetch
 from raftlog.node.broker.replication.partitions.partition import Partition
@@ -33,7 +34,6 @@ from raftlog.node.broker.replication.partitions.read_types import (
     Connection,
     Fetched,
     FetchLimits,
-    FetchTarget,
     SessionRequest,
     SessionResponse,
 )
@@ -443,46 +443,6 @@ class FetchRequests:
         """Note that a fetch of the session was accepted."""
         watch.fetched_ms = now_ms
         self._sessions.used(watch.session, now_ms=now_ms)
-
-    def serve_range(
-        self,
-        limits: FetchLimits,
-        target: FetchTarget,
-        partition: Partition,
-        session_id: int,
-        epoch: int,
-        connection: Connection,
-    ) -> Fetched | None:
-        """Serve a consumer's fetch of one partition, if the whole response is one range of a file.
-
-        This is the fast path of `serve`. In any other case, return None and leave the session
-        unchanged.
-        """
-        self._fetch_service.purgatory.supersede(connection)
-        if session_id == NO_SESSION:
-            return self._fetch_service.cached_reads.read_range(partition, limits, target)
-        watch = self.idle_watch(session_id, epoch, connection)
-        if watch is None:
-            return None
-        session = watch.session
-        place = session.partitions.get((target.topic, target.partition))
-        if (
-            place is None
-            or place.watched is not partition
-            or session.privileged
-            or watch.isolation is not limits.isolation
-        ):
-            return None
-        # This must be the only partition to read. It stays stale, like any that has sent records.
-        if session.unsettled or len(session.stale) != 1 or place not in session.stale:
-            return None
-        result = self._fetch_service.cached_reads.read_range(partition, limits, target)
-        if result is not None:
-            place.target = target
-            place.high_watermark = result.high_watermark
-            place.log_start_offset = result.log_start_offset
-            self._sessions.used(session, now_ms=self._clock.monotonic_ms())
-        return result
 
     def _serve_full(
         self, limits: FetchLimits, request: SessionRequest

@@ -9,14 +9,12 @@ rules for the high watermark and the ISR.
 from __future__ import annotations
 
 from raftlog.base.environment import Clock
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.broker.replication.leader.alter_partition import IsrChanges
 from raftlog.node.broker.replication.leader.joiners import Joiners
 from raftlog.node.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.node.broker.replication.partitions.partition import Partition
-from raftlog.node.broker.replication.partitions.read_types import (
-    FetchLimits,
-    FetchTarget,
-)
+from raftlog.node.broker.replication.partitions.read_types import FetchLimits
 from raftlog.node.core.replication.leader import LeaderState
 
 

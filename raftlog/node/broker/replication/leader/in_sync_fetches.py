@@ -22,6 +22,7 @@ from typing import Protocol
 
 from raftlog.base.environment import Clock
 from raftlog.base.errors import ApiError
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.broker.replication.leader.fetch_requests import (
     FetchRequests,
     SessionFetch,
@@ -33,7 +34,6 @@ from raftlog.node.broker.replication.partitions.read_types import (
     Connection,
     Fetched,
     FetchLimits,
-    FetchTarget,
     SessionResponse,
 )
 from raftlog.node.core.replication.fetch_sessions import PARTITIONS_PER_FETCH_MAX

@@ -9,17 +9,13 @@ from raftlog.base.environment import FileRange, Records
 from raftlog.base.errors import (
     ErrorCode,
 )
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.broker.replication.leader.read_turns import (
     SMALL_READ_BYTES,
 )
 from raftlog.node.broker.replication.partitions.partition import Partition
 from raftlog.node.broker.replication.partitions.purgatory import Waiter
-from raftlog.node.broker.replication.partitions.read_types import (
-    Connection,
-    Fetched,
-    FetchLimits,
-    FetchTarget,
-)
+from raftlog.node.broker.replication.partitions.read_types import Connection, Fetched, FetchLimits
 
 NOT_READ: Final = Fetched(ErrorCode.none)
 

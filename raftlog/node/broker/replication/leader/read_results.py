@@ -15,14 +15,10 @@ from raftlog.base.errors import (
     StorageError,
 )
 from raftlog.base.ids import NO_LEADER_EPOCH, NO_NODE
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.broker.replication.partitions.hosted import HostedPartitions
 from raftlog.node.broker.replication.partitions.partition import Partition
-from raftlog.node.broker.replication.partitions.read_types import (
-    Fetched,
-    FetchLimits,
-    FetchTarget,
-    Isolation,
-)
+from raftlog.node.broker.replication.partitions.read_types import Fetched, FetchLimits, Isolation
 from raftlog.node.core.replication.throttle import Throttle
 
 READ_UNCOMMITTED: Final = Isolation.READ_UNCOMMITTED

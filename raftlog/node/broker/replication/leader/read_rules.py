@@ -17,12 +17,9 @@ from raftlog.base.errors import (
     UnsupportedCompressionType,
 )
 from raftlog.base.ids import Offset
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.broker.replication.partitions.partition import Partition
-from raftlog.node.broker.replication.partitions.read_types import (
-    FetchLimits,
-    FetchTarget,
-    Isolation,
-)
+from raftlog.node.broker.replication.partitions.read_types import FetchLimits, Isolation
 from raftlog.node.core.replication.leader import LeaderState
 from raftlog.node.storage.reads import zero_copy
 from raftlog.node.storage.reads.consumer_reads import (

@@ -41,6 +41,7 @@ from raftlog.base.ids import (
     TopicPartition,
 )
 from raftlog.base.protocol.batches import CheckedBatch
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.broker.replication.partitions.purgatory import (
     CommittedBytes,
     FetchPurgatory,
@@ -61,7 +62,6 @@ from raftlog.node.broker.replication.partitions.read_types import (
     EpochEnd,
     Fetched,
     FetchLimits,
-    FetchTarget,
     Isolation,
     TimestampedOffset,
 )
@@ -78,6 +78,7 @@ from raftlog.node.core.replication.throttle import is_throttled
 from raftlog.node.core.replication.waits import RECORD_LOAD_BYTES, WaitTimes
 from raftlog.node.storage.log.appending import Appended, AppendOrigin
 from raftlog.node.storage.log.log import Log
+from raftlog.node.storage.log.log_state import LogState
 from raftlog.node.storage.reads import timestamps
 
 if TYPE_CHECKING:
@@ -274,7 +275,7 @@ class Partition:
     @property
     def may_skip_flush(self) -> bool:
         """True if this follower may fetch again before its records are on disk."""
-        log = self.log
+        log: LogState = self.log
         return (
             self.relies_on_leader
             and log.epochs.epoch_at(log.flusher.synced_offset - 1) == self.leader_epoch
@@ -403,7 +404,7 @@ class Partition:
         )
         self.leading = None
         self.arrivals = None
-        self.log.forget_last_append()
+        self.log.forget_kept()
         self.committed_bytes.clear()
         self._leadership_changed(led=False)
 
@@ -697,7 +698,7 @@ class Partition:
         Return True if it moved.
         """
         leading = self.leading
-        log = self.log
+        log: LogState = self.log
         if leading is None:
             return False
         settled_offset = log.log_end_offset
@@ -718,12 +719,12 @@ class Partition:
         if (
             self._consumer_waits
             or self._stable_waits
-            or self.log.producers.changes
+            or log.producers.changes
             or self.on_change is not None
         ):
             self.committed(before, leading.high_watermark, size_bytes)
         if leading.high_watermark == log.log_end_offset and not self._consumer_waits:
-            log.forget_last_append()  # All followers in the ISR have it, and no consumer waits.
+            self.log.forget_kept()  # All followers in the ISR have it, and no consumer waits.
         if self._follower_waits:
             self._send_high_watermark(leading)
         return True
@@ -843,7 +844,7 @@ class Partition:
         replica in the ISR, and all records that the follower gets have the same epoch.
         """
         leading = self.leading
-        log = self.log
+        log: LogState = self.log
         return (
             leading is not None
             and leading.leader_epoch == target.leader_epoch == target.last_fetched_epoch
@@ -881,7 +882,7 @@ class Partition:
 
     def fetched(self, records: Records, diverging: EpochEnd | None = None) -> Fetched:
         """Return the result of a fetch with these records and the partition's current offsets."""
-        log = self.log
+        log: LogState = self.log
         role = self.leading or self.following
         assert role is not None
         mark = role.high_watermark
@@ -901,7 +902,8 @@ class Partition:
             or nothing.log_start_offset != log_start_offset
             or nothing.last_stable_offset != stable_offset
         ):
-            nothing = self._empty_result = Fetched(OK, mark, stable_offset, log_start_offset)
+            offsets = (OK, mark, stable_offset, log_start_offset, b"", None)
+            nothing = self._empty_result = tuple.__new__(Fetched, offsets + _FETCHED_DEFAULTS)
         return nothing
 
     async def list_offset(

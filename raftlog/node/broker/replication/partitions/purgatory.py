@@ -17,7 +17,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.base.background import TIMER_PRECISION_S, Alarm
+from raftlog.base.alarm import TIMER_PRECISION_S, Alarm
 from raftlog.base.compiled import mypyc_attr
 from raftlog.base.errors import ApiError, NotEnoughReplicasAfterAppend, RequestTimedOut
 from raftlog.base.ids import Offset

@@ -23,6 +23,7 @@ from raftlog.base.ids import (
     TopicId,
     TopicName,
 )
+from raftlog.base.protocol.fetch import FetchTarget
 from raftlog.node.core.replication.fetch_sessions import Key
 
 UNKNOWN_OFFSET: Final[Offset] = -1
@@ -79,21 +80,6 @@ class FetchLimits(Struct, frozen=True, kw_only=True):
     @property
     def is_follower(self) -> bool:
         return self.replica_id >= 0
-
-
-class FetchTarget(NamedTuple):
-    """One partition of a Fetch request.
-
-    `topic` is the topic id from v13 on, the name before. -1 stands for "not given".
-    """
-
-    topic: TopicName | TopicId
-    partition: int
-    fetch_offset: Offset
-    size_bytes_max: int
-    leader_epoch: LeaderEpoch = NO_LEADER_EPOCH
-    last_fetched_epoch: LeaderEpoch = NO_LEADER_EPOCH
-    log_start_offset: Offset = UNKNOWN_OFFSET
 
 
 class EpochEnd(NamedTuple):
