@@ -29,7 +29,7 @@ def main() -> None:
     # The first process of a container gets no signal for which it has no handler.
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda *_: os._exit(143))
-    if not {"sql", "sink", "jobs"}.isdisjoint(sys.argv):
+    if not {"sql", "sink", "jobs", "--types"}.isdisjoint(word.split("=")[0] for word in sys.argv):
         hide_pandas()
     # Imports make little garbage, and collections would slow the start. main.py turns the collector
     # on again when the command is loaded.

@@ -336,6 +336,7 @@ def produce(
         partition=partition,
         tombstones=tombstones,
         has_schema=options.registry is not None,
+        is_typed=bool(types),
         table=table_options(
             delimiter,
             parse_columns(columns),

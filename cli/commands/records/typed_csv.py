@@ -71,16 +71,9 @@ def with_inferred_types(
     """Read all rows, and add the types of the columns that have none. Raises ClientError."""
     with needed_for(f"--types {AUTO}", extra="tables"):
         from raftlog.pipelines.tables.sql.csv_types import infer_types
-    rows = (
-        row._replace(
-            cells={
-                name: cell for name, cell in row.cells.items() if (name,) not in declared.columns
-            }
-        )
-        for record in records
-        if (row := record.row) is not None
-    )
-    inferred, zone = infer_types(rows, decimal_mark=decimal_mark, warn=warn)
+    rows = (record.row for record in records if record.row is not None)
+    known = {place[0] for place in declared.columns if len(place) == 1}
+    inferred, zone = infer_types(rows, decimal_mark=decimal_mark, warn=warn, known=known)
     if inferred:
         pairs = (f"{text_of_place((name,))}={kind}" for name, kind in inferred.items())
         in_zone = f"; times without a zone are in {zone}, the local time" if zone else ""

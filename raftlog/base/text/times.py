@@ -57,6 +57,11 @@ _ABSOLUTE: Final = (
     r"|[0-9]{4}-?W[0-9]{2}(?:-?[1-7])?)"
     rf"(?:[T_ ]\s*{_TIME}\s*(?P<zone>Z|UTC|GMT|[+-][0-9]{{2}}(?::?[0-9]{{2}})?)?)?"
 )
+# A part of _ABSOLUTE that `datetime.fromisoformat` takes as it is.
+_USUAL: Final = (
+    r"[12][0-9]{3}-[0-9]{2}-[0-9]{2}[T ][0-9]{2}:[0-9]{2}:[0-9]{2}(?:\.[0-9]{1,6})?"
+    r"(?:Z|[+-][0-9]{2}:[0-9]{2})?"
+)
 MONTHS: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _MONTH: Final = rf"(?:{'|'.join(MONTHS)})[a-z]*"
 # As in mails and logs, and as `date` prints it: with the year after the time.
@@ -125,8 +130,18 @@ def parse_time(text: str, *, zone: tzinfo | None = None) -> int:
         raise ValueError(_problem(text)) from None
 
 
+def usual_moment(text: str) -> datetime | None:
+    """Return what `parse_moment` does for a valid time in ISO 8601's usual form, and else None."""
+    try:
+        return datetime.fromisoformat(text) if re.fullmatch(_USUAL, text) else None
+    except ValueError:
+        return None
+
+
 def parse_moment(text: str) -> datetime:
     """Return a date with or without a time, and with a time zone if it names one."""
+    if usual := usual_moment(text):  # This takes a quarter of the time.
+        return usual
     named = re.fullmatch(_WITH_MONTH_NAME, text.strip())
     found = re.fullmatch(_ABSOLUTE, text.strip() if named is None else _with_month_number(named))
     try:
@@ -170,7 +185,7 @@ def event_time_ms(text: str) -> int:
     number = re.fullmatch(_COUNT, trimmed)
     if number is None or _is_day(trimmed):
         try:
-            time_ms = _ms_of(parse_moment(with_year_first(trimmed)))
+            time_ms = _ms_of(usual_moment(trimmed) or parse_moment(with_year_first(trimmed)))
         except ValueError, OverflowError, OSError:
             raise ValueError(_problem(text).replace(EXAMPLES, EVENT_EXAMPLES)) from None
     elif re.fullmatch(_DATE_AND_TIME_DIGITS, trimmed):

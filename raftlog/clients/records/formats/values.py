@@ -71,12 +71,15 @@ class Cell(str):
         return None if found is None else bytes.fromhex(found[1])
 
 
+def cell_of(text: str, marks: DecimalMarks | None) -> Cell:
+    cell = Cell(text)
+    if not text.isalnum():  # Plain digits are the same with each decimal mark.
+        cell.marks = marks
+    return cell
+
+
 def cells_of(row: Mapping[str, str], marks: DecimalMarks | None) -> dict[str, Cell]:
-    cells = {name: Cell(text) for name, text in row.items()}
-    for cell in cells.values():
-        if not cell.isalnum():  # Plain digits are the same with each decimal mark.
-            cell.marks = marks
-    return cells
+    return {name: cell_of(text, marks) for name, text in row.items()}
 
 
 def time_text_of(value: str) -> str:

@@ -8,6 +8,7 @@ plain_values.py       keeps plain text out of a topic with a schema
 round_trip_checks.py  finds the records that mirroring would change
 declared_types.py     parses --types
 typed_cells.py        gives the declared types to the cells of a CSV
+usual_cells.py        shortcuts for the usual forms of such cells
 typed_rows.py         the keys of such rows, and warnings about their nulls
 
 The codec's rule: a valid record that is decoded and encoded again is the same value of the same

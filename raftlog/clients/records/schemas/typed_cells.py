@@ -7,11 +7,14 @@ import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
+from itertools import chain
+from operator import getitem
 from typing import Any, Final
 
 from msgspec import Raw
 
 from raftlog.base.text import exact_json
+from raftlog.base.text.decimal_marks import DecimalMarks
 from raftlog.clients.connection.errors import ClientError, InvalidArgument
 from raftlog.clients.records.formats.avro_logical import RANGES, Date, Timestamp
 from raftlog.clients.records.formats.problems import Mismatch, quoted
@@ -19,6 +22,7 @@ from raftlog.clients.records.formats.time_digits import is_usual_count
 from raftlog.clients.records.formats.values import (
     Cell,
     boolean_of,
+    cell_of,
     cells_of,
     exact_of,
     float_of,
@@ -27,16 +31,20 @@ from raftlog.clients.records.formats.values import (
     structure_of,
 )
 from raftlog.clients.records.text.input_formats import Refuse, take_or_raise
-from raftlog.clients.records.text.record_types import Record
+from raftlog.clients.records.text.record_types import Chunk, Part, Record, Row, parts_of, records_in
 
 from .codec import Schema, format_of
 from .declared_types import ColumnType, Declaration, text_of_place
 from .typed_rows import NullWords, fields_in, key_of
+from .usual_cells import SHORTCUTS
 
 DIGITS: Final = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
 # The digits after the microseconds.
 NANOSECONDS: Final = re.compile(r"(?<=:[0-9]{2}\.[0-9]{6})[0-9]{1,3}(?![0-9])")
 TEXT_TYPES: Final = ("string", "binary")
+# The converted cells that are kept for all columns together, and the length of each.
+KEPT_CELLS_MAX: Final = 100_000
+KEPT_CHARS_MAX: Final = 64
 
 
 class TypedCells:
@@ -57,48 +65,154 @@ class TypedCells:
         self, records: Iterable[Record], refuse: Refuse | None, warn: Callable[[str], None]
     ) -> Iterator[Record]:
         """Convert each row and its key. Raises ClientError, unless `refuse` takes the row."""
-        words = NullWords(warn)
-        for record in records:
-            assert record.row is not None
-            cells = cells_of(record.row.cells, record.row.marks)
-            if missing := self._columns.keys() - cells.keys():
-                raise ClientError(
-                    f"a type is declared for {min(missing)!r}, "
-                    f"but the columns are {', '.join(cells)}; "
-                    "if a later line names them, add --header-line"
-                )
-            try:
-                fields = self._fields(cells)
-                value = exact_json.dumps(fields)
-            except (ValueError, RecursionError) as problem:
-                column = ", column" if isinstance(problem, Mismatch) and problem.path else ":"
-                take_or_raise(
-                    refuse, record.line, ClientError(f"line {record.row.line}{column} {problem}")
-                )
+        return records_in(self._parts(iter(records), refuse, NullWords(warn)))
+
+    def _parts(
+        self, records: Iterator[Record], refuse: Refuse | None, words: NullWords
+    ) -> Iterator[Part]:
+        # The first record goes alone, so that a topic can refuse it before any later warning.
+        first = next(records, None)
+        if first is None:
+            return
+        assert first.row is not None
+        rows = _Rows(self._columns, self._format, first.row.marks, words)
+        for part in chain([first], parts_of(records)):
+            if type(part) is Chunk:
+                assert refuse is None  # Rows come singly if some may be refused.
+                yield from _chunk_of(part, rows)
                 continue
-            words.check(record.row, fields)
-            key = record.key if record.row.key_column is None else key_of(record.row, fields)
-            yield record._replace(key=key, value=value)
-
-    def _fields(self, cells: Mapping[str, Cell]) -> dict[str, Any]:
-        fields: dict[str, Any] = {name: str(cell) for name, cell in cells.items()}
-        if self._format is not None:
-            fields = fields_in(self._format.to_json(self._format.from_cells(cells)), self._format)
-        for name, kind in self._columns.items():
             try:
-                fields[name] = _value_of(cells[name], kind)
-            except Mismatch as problem:
-                raise problem.inside(name) from None
-        return fields
+                key, value = rows.converted(part)
+            except _Misfit as problem:
+                take_or_raise(refuse, part.line, ClientError(str(problem)))
+            else:
+                yield tuple.__new__(Record, (key, value, *part[2:]))
 
 
-def fits(text: str, kind: ColumnType) -> bool:
-    """True if a cell with this text can be converted to the type."""
+class _Misfit(ClientError):
+    """A row does not fit the types."""
+
+
+def _chunk_of(chunk: Chunk, rows: _Rows) -> Iterator[Chunk]:
+    """Yield the converted chunk. Raises ClientError, after it has yielded the rows before that."""
+    given: list[Record] = []
+    keys: list[bytes | None] = []
+    values: list[bytes] = []
+
+    def rows_from(start: int) -> Iterator[Record]:
+        for index in range(start, len(values)):
+            yield tuple.__new__(Record, (keys[index], values[index], *given[index][2:]))
+
+    problem = None
     try:
-        _value_of(Cell(text), kind)
-    except ValueError:
-        return False
-    return True
+        for record in chunk.records():
+            key, value = rows.converted(record)
+            given.append(record)
+            keys.append(key)
+            values.append(value)
+    except ClientError as error:
+        problem = ClientError(str(error))
+    if values:
+        yield Chunk(next(rows_from(0)), keys, values, rows_from)
+    if problem is not None:
+        raise problem
+
+
+class _Rows:
+    """Converts the rows of one file."""
+
+    def __init__(
+        self,
+        kinds: Mapping[str, ColumnType],
+        schema: Any,
+        marks: DecimalMarks | None,
+        words: NullWords,
+    ) -> None:
+        self._declared = kinds.keys()
+        self._schema = schema
+        self._words = words
+        # Without a schema, the cell of a text is its value.
+        self._names = [
+            name
+            for name, kind in kinds.items()
+            if schema is not None or kind.name not in TEXT_TYPES
+        ]
+        count_max = KEPT_CELLS_MAX // max(1, len(self._names))
+        self._columns = [
+            _Column(name, kinds[name], marks, words, count_max) for name in self._names
+        ]
+
+    def converted(self, record: Record) -> tuple[bytes | None, bytes]:
+        """Return the key and the value. Raises _Misfit, or ClientError for a missing column."""
+        row = record.row
+        assert row is not None
+        cells = row.cells
+        if not self._declared <= cells.keys():
+            raise ClientError(
+                f"a type is declared for {min(self._declared - cells.keys())!r}, "
+                f"but the columns are {', '.join(cells)}; "
+                "if a later line names them, add --header-line"
+            )
+        try:
+            fields = dict(cells) if self._schema is None else self._fields_of_schema(row)
+            typed = map(getitem, self._columns, map(cells.__getitem__, self._names))  # noqa: B912
+            fields.update(zip(self._names, typed))  # noqa: B905  `strict` is slower.
+            value = exact_json.dumps(fields)
+        except (ValueError, RecursionError) as problem:
+            column = ", column" if isinstance(problem, Mismatch) and problem.path else ":"
+            raise _Misfit(f"line {row.line}{column} {problem}") from None
+        if self._words.is_due or self._schema is not None:
+            self._words.check(row, fields)
+        return record.key if row.key_column is None else key_of(row, fields), value
+
+    def _fields_of_schema(self, row: Row) -> dict[str, Any]:
+        schema = self._schema
+        return fields_in(schema.to_json(schema.from_cells(cells_of(row.cells, row.marks))), schema)
+
+
+class _Column(dict[str, Any]):
+    """The values of a column's cells by their texts. A lookup raises Mismatch.
+
+    Most columns repeat their cells, so values are kept. That is safe although the decimal marks
+    learn from each number: a text that they have accepted keeps its meaning until the import stops.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        kind: ColumnType,
+        marks: DecimalMarks | None,
+        words: NullWords,
+        count_max: int,
+    ) -> None:
+        self._name = name
+        self._convert = converter_for(kind, marks)
+        self._words = words
+        self._count_max = count_max
+
+    def __missing__(self, text: str) -> Any:
+        try:
+            value = self._convert(text)
+        except Mismatch as problem:
+            raise problem.inside(self._name) from None
+        if value is None and self._words.is_new(self._name, text):
+            self._words.is_due = True  # It is not kept, because this row may still be refused.
+        elif len(text) <= KEPT_CHARS_MAX:
+            if len(self) >= self._count_max:
+                self.clear()
+            self[text] = value
+        return value
+
+
+def converter_for(kind: ColumnType, marks: DecimalMarks | None = None) -> Callable[[str], Any]:
+    """Return a function that converts the text of a cell to a type. It raises ValueError."""
+    shortcut = SHORTCUTS.get(kind)
+
+    def convert(text: str) -> Any:
+        value = None if shortcut is None else shortcut(text, marks)
+        return _value_of(cell_of(text, marks), kind) if value is None else value
+
+    return convert
 
 
 def _value_of(cell: Cell, kind: ColumnType) -> Any:

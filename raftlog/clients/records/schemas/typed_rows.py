@@ -54,16 +54,17 @@ class NullWords:
     def __init__(self, warn: Callable[[str], None]) -> None:
         self._warn = warn
         self._warned: set[str] = set()
+        self.is_due = False  # A caller that sees such a word may set this. `check` clears it.
+
+    def is_new(self, name: str, cell: str) -> bool:
+        """True for such a word in a column that has had no warning."""
+        return is_null_word(cell) and cell not in NULL_CELLS and name not in self._warned
 
     def unchecked(self, row: Row) -> list[str]:
-        """Return the columns with such a word that have had no warning."""
-        return [
-            name
-            for name, cell in row.cells.items()
-            if is_null_word(cell) and cell not in NULL_CELLS and name not in self._warned
-        ]
+        return [name for name, cell in row.cells.items() if self.is_new(name, cell)]
 
     def check(self, row: Row, fields: Mapping[str, Any]) -> None:
+        self.is_due = False
         for name in self.unchecked(row):
             cell = row.cells[name]
             # A schema may leave out a null, or have another name for the column.

@@ -22,7 +22,7 @@ from raftlog.clients.connection.errors import ClientError, InvalidArgument, file
 from . import hints
 from .input_formats import AS_BYTES, CSV_NAME, records_of_csv, records_of_json, records_of_lines
 from .record_times import with_times
-from .record_types import ANY_PARTITION, Headers, Record
+from .record_types import ANY_PARTITION, Headers, Part, Record, parts_of, records_in
 from .rejects import RefusedLines
 
 CSV: Final = "csv"
@@ -51,6 +51,7 @@ class Layout:
     is_csv_assumed: bool = False  # True if only the file's name says that it is CSV.
     is_whole: bool = False  # True if the input is one value, and has no lines.
     has_schema: bool = False  # True if the values will be encoded with a schema.
+    is_typed: bool = False  # True if the values will be made from the cells of a CSV.
     spell: Spelling = as_option
 
     def __post_init__(self) -> None:
@@ -122,6 +123,7 @@ class Layout:
                 rejects=rejects,
                 is_checked=is_checked,
                 is_assumed=self.is_csv_assumed,
+                is_typed=self.is_typed,
             )
         else:
             records = records_of_lines(
@@ -139,12 +141,22 @@ class Layout:
                 is_verbatim=is_verbatim,
             )
         if self.tombstones:
-            records = (record._replace(value=record.value or None) for record in records)
+            records = records_in(_with_tombstones(parts_of(records)))
         if self.timestamp_field is not None:
             records = with_times(
                 records, self.timestamp_field, refuse, self.spell, has_schema=self.has_schema
             )
         return records
+
+
+def _with_tombstones(parts: Iterable[Part]) -> Iterator[Part]:
+    for part in parts:
+        if type(part) is Record:
+            yield part if part.value else part._replace(value=None)
+        elif all(part.values):
+            yield part
+        else:
+            yield from _with_tombstones(part.records())
 
 
 def is_named_csv(name: str, encoding: str | None) -> bool:

@@ -111,12 +111,17 @@ def records_of_lines(
             return key
         return _key_in(document, key_field, number, has_schema, spell)
 
-    def chunk_of(values: list[bytes], first_number: int) -> Chunk | None:
+    def chunk_of(values: Sequence[bytes], first_number: int) -> Chunk | None:
         """Return None unless each line is a valid value as it is."""
-        if len(values) == 1 or refuse is not None or key_separator is not None:
+        if len(values) == 1 or refuse is not None:
             return None
-        keys = [key] * len(values)
-        if key_field is not None:
+        keys: Sequence[bytes | None] = [key] * len(values)
+        if key_separator is not None:
+            parts = (line.partition(key_separator) for line in values)
+            keys, found, values = zip(*parts, strict=True)
+            if not all(found) or (named and not are_plain_json(values)):
+                return None
+        elif key_field is not None:
             try:
                 numbered = enumerate(values, first_number)
                 keys = [_key_in(line, key_field, at, has_schema, spell) for at, line in numbered]
@@ -341,13 +346,16 @@ def records_of_csv(
     rejects: RefusedLines | None = None,
     is_checked: bool = False,
     is_assumed: bool = False,
+    is_typed: bool = False,
 ) -> Iterator[Part]:
     """Yield a record for each row. Its value is a JSON object with the row's texts by column.
 
     `note` gets what the user should know about the table. Raises ClientError, which names the line,
     unless `rejects` takes it. For `is_checked`, see `DecimalMarks`. `is_assumed` means that only
-    the file's name says that it is a table.
+    the file's name says that it is a table. With `is_typed`, the values are empty objects, because
+    the caller makes them from the rows.
     """
+    keeps_lines = rejects is not None and rejects.keeps_lines
 
     def line_of(row: Sequence[str]) -> bytes:
         # Semicolons stay, because the meaning of `1.250` depends on them.
@@ -358,7 +366,7 @@ def records_of_csv(
         for fields, number, value in rows:
             row_key = key if key_column is None else fields[key_column].encode()
             # With `rejects`, the rows come one by one, so this is the table's latest row.
-            line = b"" if rejects is None else line_of(table.written_row)
+            line = line_of(table.written_row) if keeps_lines else b""
             if key_column is not None and not fields[key_column].strip():
                 problem = ClientError(
                     f"line {number}: the column {key_column!r} is empty, so the record has no "
@@ -374,7 +382,7 @@ def records_of_csv(
 
     def parts_in(cells: list[Cells], numbers: list[int]) -> Iterable[Part]:
         """Return the rows as one chunk, unless one of them has no key."""
-        values = exact_json.dump_all(cells)
+        values = [b"{}"] * len(cells) if is_typed else exact_json.dump_all(cells)
 
         def rows_from(index: int) -> Iterator[Record]:
             return records_of(zip(cells[index:], numbers[index:], values[index:], strict=True))
@@ -408,7 +416,9 @@ def records_of_csv(
             for cells, numbers in table.groups():
                 yield from parts_in(cells, numbers)
         else:
-            yield from records_of((row, table.line, exact_json.dumps(row)) for row in table)
+            yield from records_of(
+                (row, table.line, b"{}" if is_typed else exact_json.dumps(row)) for row in table
+            )
         if marks.doubt:
             raise ClientError(marks.doubt)
     except TableProblem as error:

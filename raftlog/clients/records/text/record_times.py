@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from raftlog.base.text import exact_json
 from raftlog.base.text.spelling import Spelling
@@ -12,6 +13,8 @@ from raftlog.clients.connection.errors import ClientError
 from .field_paths import MISSING, field_in
 from .input_formats import Refuse, take_or_raise
 from .record_types import Record
+
+_TIME_AT: Final = Record._fields.index("timestamp_ms")  # `_replace` takes three times as long.
 
 
 def with_times(
@@ -42,7 +45,7 @@ def with_times(
             problem = ClientError(f"{place}, {spell('timestamp_field')} {field}: {error}")
             take_or_raise(refuse, record.line, problem)
         else:
-            yield record._replace(timestamp_ms=time_ms)
+            yield tuple.__new__(Record, (*record[:_TIME_AT], time_ms, *record[_TIME_AT + 1 :]))
 
 
 def _text_of(record: Record, field: str, *, has_schema: bool) -> str:

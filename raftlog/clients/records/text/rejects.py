@@ -17,6 +17,8 @@ PROBLEMS_REPORTED_MAX: Final = 20
 class RefusedLines:
     """Takes the lines that can't be sent, so that reading continues. This class drops them."""
 
+    keeps_lines = False  # If not, a reader need not prepare the line of each record.
+
     def begin(self, header: bytes) -> None:
         """Take the line that names the columns of a CSV."""
 
@@ -29,6 +31,8 @@ class Rejects(RefusedLines):
 
     Use it as a context manager. If no line was refused, it deletes the file at the end.
     """
+
+    keeps_lines = True
 
     def __init__(self, path: Path, *, warn: Callable[[str], None]) -> None:
         """Create the file.

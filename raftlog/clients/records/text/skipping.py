@@ -21,6 +21,7 @@ class Skipping(RefusedLines):
         self._count = count
         self._left = count
         self._rejects = rejects
+        self.keeps_lines = rejects is not None and rejects.keeps_lines
 
     def begin(self, header: bytes) -> None:
         if self._rejects is not None:

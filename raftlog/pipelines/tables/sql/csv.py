@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import partial
-from itertools import compress
+from itertools import batched, compress, repeat
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -77,6 +77,7 @@ TYPE_OPTIONS: Final = frozenset(
     {"types", "dtypes", "column_types", "columns", "auto_type_candidates", "ordinality"}
 )
 CELLS_AT_ONCE: Final = 10_000
+ROWS_AT_ONCE: Final = 256
 
 
 class Copy(NamedTuple):
@@ -87,6 +88,8 @@ class Copy(NamedTuple):
     word_columns: set[str]  # They have a cell that is neither a number nor a missing value.
     with_types: Callable[[Mapping[str, str]], str]  # Returns the query with these types.
     separator: str  # The separator in the file.
+    # It selects all cells as text. Unlike `query`, it does not make DuckDB examine the whole copy.
+    texts: str
 
 
 class TextColumn(NamedTuple):
@@ -213,11 +216,10 @@ def csv_views(
         numbers = copy.number_columns - copy.word_columns
         fractions = sorted(numbers.difference(columns_of_type(rows, "BIGINT")))
         if fractions and NUMBER_OPTIONS.isdisjoint(file.options):
-            texts = database.sql(copy.with_types(dict.fromkeys(fractions, "varchar")))
-            doubts += ambiguous_numbers(texts, fractions, file, copy.separator)
+            doubts += ambiguous_numbers(database.sql(copy.texts), fractions, file, copy.separator)
 
         columns: dict[Place, TextColumn] = {
-            (column,): text_column(database, copy.query, file, column, words)
+            (column,): text_column(database, copy.texts, file, column, words)
             for column in columns_of_type(rows, "VARCHAR")
             if column in copy.number_columns
             if column not in copy.word_columns or own_uses.may_compare(column.lower())
@@ -409,23 +411,21 @@ def _is_missing(cell: str) -> bool:
 class Cells:
     """Notes which columns have cells that look like numbers, and which have words."""
 
-    def __init__(self, names: Iterable[str]) -> None:
-        self._names = list(names)
+    def __init__(self) -> None:
         self.with_numbers: set[str] = set()
         self.with_words: set[str] = set()
         self.with_long_numbers: set[str] = set()  # A double may not hold those.
 
-    def add(self, row: Mapping[str, str]) -> None:
-        for name in self._names:
-            cell = row.get(name)
-            if not cell:
-                continue
-            if NUMBER.fullmatch(cell) or cell.isdecimal():
-                self.with_numbers.add(name)
-                if len(cell) > SAFE_DIGITS:
-                    self.with_long_numbers.add(name)
-            elif name not in self.with_words and not _is_missing(cell):
-                self.with_words.add(name)
+    def add(self, name: str, cells: set[str]) -> None:
+        """Add some cells of a column."""
+        numbers = set(filter(str.isdecimal, cells))
+        numbers.update(filter(NUMBER.fullmatch, cells - numbers))
+        if numbers:
+            self.with_numbers.add(name)
+            if max(map(len, numbers)) > SAFE_DIGITS:
+                self.with_long_numbers.add(name)
+        if name not in self.with_words and not all(map(_is_missing, cells - numbers)):
+            self.with_words.add(name)
 
 
 def _copied(
@@ -469,21 +469,24 @@ def copy_of_rows(
     """Write rows to `copy` as plain CSV, and choose their types, with the options of `read_csv`."""
     row_count = 0
     has_unnamed = False
-    cells = Cells(columns)
+    cells = Cells()
+    with_unnamed = (*columns, "")
     with copy.open("w", encoding="utf-8", newline="") as output:
         writer = csv.writer(output, quoting=csv.QUOTE_ALL, lineterminator="\n")
-        for row in rows:
-            writer.writerow([row.get(name, "") for name in (*columns, "")])
-            has_unnamed |= "" in row
-            row_count += 1
-            cells.add(row)
+        for group in batched(rows, ROWS_AT_ONCE, strict=False):
+            table = [tuple(map(row.get, with_unnamed, repeat(""))) for row in group]
+            writer.writerows(table)
+            has_unnamed |= any("" in row for row in group)
+            row_count += len(group)
+            for name, texts in zip(columns, zip(*table, strict=True), strict=False):
+                cells.add(name, set(texts))
 
     names = distinct([*columns, UNNAMED])
     *columns, unnamed = map(quoted_name, names)
     if not row_count:
         nulls = ", ".join(f"null::varchar as {column}" for column in columns)
         query = f"select {nulls} where false"
-        return Copy(query, set(), set(), lambda _: query, separator)
+        return Copy(query, set(), set(), lambda _: query, separator, query)
 
     options = [PLAIN_CSV, f"names = [{', '.join(map(quoted_string, names))}]"]
     forms = {option: given.get(option) for option in FORMAT_OPTIONS.values()}
@@ -502,7 +505,12 @@ def copy_of_rows(
     with_types = partial(_with_types, start, codes | decimals)
     numbers = cells.with_numbers.intersection(names)
     query = with_types(dict.fromkeys(unfit, "varchar"))
-    return Copy(query, numbers, cells.with_words, with_types, separator)
+    texts = (
+        f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, "
+        f"auto_detect = false, new_line = '\\n', "
+        f"columns = {struct_of(dict.fromkeys(names, 'varchar'))})"
+    )
+    return Copy(query, numbers, cells.with_words, with_types, separator, texts)
 
 
 def _decimals(

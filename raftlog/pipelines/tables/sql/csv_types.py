@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import time
 from array import array
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import closing
 from functools import partial
 from itertools import chain
@@ -20,7 +20,7 @@ from raftlog.base.text.spelling import as_option
 from raftlog.clients.connection.errors import ClientError, file_errors
 from raftlog.clients.records.formats.problems import quoted
 from raftlog.clients.records.schemas.declared_types import parse_type
-from raftlog.clients.records.schemas.typed_cells import fits
+from raftlog.clients.records.schemas.typed_cells import converter_for
 from raftlog.clients.records.text.record_types import Row
 
 from .csv import CELLS_AT_ONCE, Copy, copy_of_rows, text_column
@@ -51,12 +51,16 @@ def infer_types(
     *,
     decimal_mark: str | None,
     warn: Callable[[str], None],
+    known: Set[str] = frozenset(),
 ) -> Inferred:
-    """Read all rows, and return the types of their columns. Raises ClientError."""
+    """Read all rows, and return the types of the columns that are not `known`.
+
+    Raises ClientError.
+    """
     first = next(given, None)
     if first is None or first.marks is None:
         return Inferred({})
-    names = [name for name in first.cells if name]
+    names = [name for name in first.cells if name and name not in known]
     if not names:
         return Inferred({})
     separator = first.marks.separator
@@ -80,12 +84,12 @@ def infer_types(
             table = database.sql(copy.query)
             # A column without a name comes first.
             columns = list(zip(table.columns, map(str, table.types), strict=True))[-len(names) :]
-            texts = copy.with_types(dict.fromkeys(table.columns, "varchar"))
+            database.execute(f"create temporary table texts as {copy.texts}")
             found = {}
             is_local = False
             for name, (column, kind) in zip(names, columns, strict=True):
                 found[name] = _type_of(database, copy, column, kind)
-                cells = partial(_cells_of, database, texts, column)
+                cells = partial(_cells_of, database, column)
                 # Text with numbers is checked as numbers, to name the cell that keeps it text.
                 is_text = found[name] == TEXT
                 if is_text and column not in copy.number_columns:
@@ -121,14 +125,14 @@ def _with_plain_numbers(
 
 def _type_of(database: Any, copy: Copy, column: str, kind: str) -> str:
     if kind == "VARCHAR" and column in copy.number_columns - copy.word_columns:
-        text = text_column(database, copy.query, FILE, column, set())
+        text = text_column(database, "from texts", FILE, column, set())
         kind = text.traced.name.upper() if text.has_only_gaps else kind
     return kind.lower() if kind.startswith("DECIMAL") else DECLARED.get(kind, TEXT)
 
 
-def _cells_of(database: Any, texts: str, column: str) -> Iterator[tuple[int, str]]:
+def _cells_of(database: Any, column: str) -> Iterator[tuple[int, str]]:
     """Yield each distinct cell of a column with the index of its first row, in that order."""
-    numbered = f"select row_number() over () - 1 n, {quoted_name(column)} cell from ({texts})"
+    numbered = f"select row_number() over () - 1 n, {quoted_name(column)} cell from texts"
     cells = database.execute(
         f"select min(n), cell from ({numbered}) where cell notnull group by cell order by 1"
     )
@@ -138,8 +142,13 @@ def _cells_of(database: Any, texts: str, column: str) -> Iterator[tuple[int, str
 
 def _first_misfit(cells: Iterator[tuple[int, str]], name: str) -> tuple[int, str] | None:
     """Find a cell that the type does not take, also if DuckDB would, as the date `1/2/26`."""
-    kind = parse_type(name)
-    return next((each for each in cells if not fits(each[1], kind)), None)
+    convert = converter_for(parse_type(name))
+    for row, cell in cells:
+        try:
+            convert(cell)
+        except ValueError:
+            return row, cell
+    return None
 
 
 def _advice_for(cell: str) -> str:
