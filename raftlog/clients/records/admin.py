@@ -584,8 +584,14 @@ class _Source:
         return record_types.records_in(self._parts())
 
     def _parts(self) -> Iterator[record_types.Part]:
+        for part in self._guarded(record_types.parts_of(self._records)):
+            if type(part) is record_types.Chunk and part.later is not None:
+                part = part._replace(later=self._guarded(part.later))
+            yield part
+
+    def _guarded[T](self, items: Iterator[T]) -> Iterator[T]:
         try:
-            yield from record_types.parts_of(self._records)
+            yield from items
         except Exception as error:
             self._raised = error
             raise ClientError(str(error)) from None
@@ -654,14 +660,17 @@ def _warn(text: str) -> None:
 
 def _read(
     consumption: Consumption, events: Events, decode: Decode, group: str | None
-) -> Generator[ConsumedRecord]:
+) -> Generator[list[ConsumedRecord]]:
     """Yield the records in their public form. The reader connects when the first is requested."""
     with as_client_errors():
         reader = consumption.open_reader(events, decode)
     with closing(reader), _group_errors(group), closing(consumption.chunks(reader)) as chunks:
         # A group commits a chunk only when the next one is requested.
         for chunk in chunks:
-            yield from map(record_of, chunk if decode is None else map(_checked, chunk))
+            if decode is None:
+                yield list(map(record_of, chunk))
+            else:  # The records before one that can't be decoded come before the error.
+                yield from ([record_of(_checked(found))] for found in chunk)
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 import io
 import os
+import random
 import tracemalloc
 from unittest.mock import Mock
 
@@ -12,12 +13,15 @@ from raftlog.base.text.decoding import lines_of
 from raftlog.clients.connection.errors import ClientError
 from raftlog.clients.records.librdkafka_producer.file_check import read_through
 from raftlog.clients.records.shared_producer.outgoing import Conversion
+from raftlog.clients.records.text.input import Layout
 from raftlog.clients.records.text.input_formats import (
+    TABLE,
     records_of_csv,
     records_of_json,
     records_of_lines,
 )
 from raftlog.clients.records.text.record_types import Chunk, parts_of
+from tests.seeds import seeds
 
 ROWS = b"".join(b'{"id": %d}\n' % number for number in range(20))
 ODD_LINES = [b"", b" \r", b'{"id": "\xe9"}', b"\0\xff", b'{"id":\n1}', b"1 2", b"{}", b'{"id":7}\r']
@@ -39,13 +43,44 @@ def outcome_of(lines, options):
     return found, notes
 
 
-@pytest.mark.parametrize("options", [{}, {"name": "a.jsonl"}, {"key_field": "id"}, {"key": b"k"}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"name": "a.jsonl"},
+        {"key_field": "id"},
+        {"key": b"k"},
+        {"key_separator": b":"},
+    ],
+)
 @pytest.mark.parametrize("odd", ODD_LINES)
 def test_the_size_of_the_blocks_does_not_matter(options, odd):
     data = b"\n" + ROWS + odd + b"\n" + ROWS + b'{"id": "last"}'
     expected = outcome_of(io.BytesIO(data), options)
     for chunk_bytes in (1, 50, 1000):
         assert outcome_of(lines_of(io.BytesIO(data), chunk_bytes=chunk_bytes), options) == expected
+
+
+@pytest.mark.parametrize("name", ["", "a.jsonl"])
+@pytest.mark.parametrize("odd", [*ODD_LINES, b"k=", b"=1", b"k=a=b", b"k=NaN"])
+def test_keys_and_tombstones_in_blocks_are_like_single_ones(name, odd):
+    data = b"k=1\n" * 9 + odd + b"\n" + b"k={}\n" * 9
+    layout = Layout(
+        is_csv=False,
+        is_json_lines=False,
+        key=None,
+        key_separator=b"=",
+        key_field=None,
+        headers=[],
+        partition=None,
+        tombstones=True,
+        table=TABLE,
+    )
+    singly, in_blocks = (
+        until_error(layout.records(lines, note=Mock(), rejects=None, name=name))
+        for lines in (io.BytesIO(data), lines_of(io.BytesIO(data)))
+    )
+    assert in_blocks == singly
 
 
 @pytest.mark.parametrize("options", [{}, {"name": "a.jsonl"}, {"key_field": "id"}])
@@ -125,10 +160,31 @@ def test_a_chunk_has_few_large_rows():
     assert {len(chunk.values) for chunk in chunks} == {1}
 
 
-@pytest.mark.parametrize(("size_bytes", "part_count"), [(100, 2), (2_000_000, 300)])
-def test_large_values_of_a_list_reach_the_sender_singly(size_bytes, part_count):
+@pytest.mark.parametrize(("size_bytes", "at_once"), [(100, 256), (2_000_000, 1)])
+def test_large_values_of_a_list_reach_the_sender_singly(size_bytes, at_once):
     records = Conversion(Mock(), Mock()).all_outgoing([b"x" * size_bytes] * 300)
-    assert sum(1 for _ in parts_of(records)) == part_count
+    assert len(next(parts_of(records)).values) == at_once
+
+
+@pytest.mark.parametrize("seed", seeds(20, short=2, long=4))
+def test_a_generator_is_not_read_ahead_and_its_items_keep_their_numbers(seed):
+    chance = random.Random(seed)
+    items = []
+    for number in range(12):
+        items += [chance.choice([b"%d", "%d"]) % number] * chance.choice([1, 2, 255, 256, 257])
+    taken = []
+
+    def generator():
+        for item in [*items, None]:
+            taken.append(item)
+            yield item
+
+    records = Conversion(Mock(), Mock()).all_outgoing(generator())
+    for count, item in enumerate(items, 1):
+        assert next(records).value == (item if isinstance(item, bytes) else item.encode())
+        assert len(taken) == count
+    with pytest.raises(ClientError, match=f"record {len(items) + 1} must be"):
+        next(records)
 
 
 def test_the_rest_of_a_begun_chunk_is_not_lost():

@@ -159,7 +159,7 @@ def test_another_thread_closes_a_waiting_iterator(admin: Admin, kind: str) -> No
     next(records)
     with ThreadPoolExecutor(1) as thread:
         rest = thread.submit(list, records)
-        eventually(lambda: records._reading.records.gi_running, "the wait")
+        eventually(lambda: records._reading.chunks.gi_running, "the wait")
         records.close()
         assert rest.result(WAIT_S) == []
     if kind != "alone":

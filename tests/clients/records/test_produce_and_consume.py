@@ -23,6 +23,7 @@ from raftlog import Admin, ClientError, InvalidArgument, NotFound, RecordFile, R
 from raftlog.clients.connection.progress import Progress
 from raftlog.clients.records.record import Record
 from raftlog.testing import Cluster
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.failover
 
@@ -273,17 +274,37 @@ def test_files(admin: Admin, tmp_path: Path) -> None:
             admin.produce("rows", RecordFile(table, **wrong))
 
 
-def test_a_failure_aborts_the_transaction_and_is_raised_unchanged(admin: Admin) -> None:
-    def broken() -> Iterator[str]:
-        yield "2"
+@pytest.mark.parametrize("value", ["2", b"2"])
+def test_a_failure_aborts_the_transaction_and_is_raised_unchanged(
+    admin: Admin, value: str | bytes
+) -> None:
+    def broken() -> Iterator[str | bytes]:
+        yield value
         raise FileNotFoundError("rows.csv")
 
-    admin.create_topic("whole", partitions=1)
-    admin.produce("whole", ["1"], transactional_id="import")
+    topic = f"whole-{type(value).__name__}"
+    admin.create_topic(topic, partitions=1)
+    admin.produce(topic, ["1"], transactional_id="import")
     with pytest.raises(FileNotFoundError, match="the transaction was aborted"):
-        admin.produce("whole", broken(), transactional_id="import")
-    assert values(admin, "whole", read_committed=True) == [1]
-    assert values(admin, "whole", read_committed=False) == [1, 2]
+        admin.produce(topic, broken(), transactional_id="import")
+    assert values(admin, topic, read_committed=True) == [1]
+    assert values(admin, topic, read_committed=False) == [1, 2]
+
+
+def test_a_waiting_generator_has_its_records_sent_and_can_be_interrupted(admin: Admin) -> None:
+    def waiting() -> Iterator[bytes]:
+        yield from (b"1", b"2")
+        eventually(lambda: values(admin, "waiting") == [1, 2], "the records")
+        signal.raise_signal(signal.SIGINT)
+        pytest.fail("the generator was not interrupted")
+
+    admin.create_topic("waiting", partitions=1)
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            admin.produce("waiting", waiting())
+    finally:
+        signal.signal(signal.SIGINT, before)
 
 
 def test_a_refusal_ends_an_endless_input(admin: Admin) -> None:

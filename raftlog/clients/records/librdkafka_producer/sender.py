@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
@@ -330,7 +330,7 @@ class Sender:
             pairs = ((part.key, part.value),)
         else:
             record = part.first
-            pairs = part.pairs()
+            pairs = part.pairs() if part.later is None else self._as_they_arrive(part.pairs())
         headers: Any = record.headers or None
         partition = record.partition
         timestamp_ms = record.timestamp_ms
@@ -381,6 +381,16 @@ class Sender:
                         raise ClientError(problem) from None
                     self._rejects.add(record.line, problem)
                     break
+
+    def _as_they_arrive[T](self, pairs: Iterator[T]) -> Iterator[T]:
+        """Watch a slow chunk as `_enqueue_all` watches single records. A failure ends it."""
+        for pair in self.interrupts.awaited(pairs):
+            if monotonic_s() >= self._watch_at_s:
+                self._watch_silence()
+                self._stop_after_timeout()
+            yield pair
+            if self.first_error is not None:
+                return
 
     def _configs(self, topic: str) -> Mapping[str, str]:
         return self.limit.run(partial(expiry_configs, self._session, topic))

@@ -8,7 +8,7 @@ from __future__ import annotations
 import atexit
 import os
 import threading
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from inspect import GEN_RUNNING, getgeneratorstate
@@ -36,31 +36,37 @@ class _UntilClosed(Events):
             raise _Closed
 
 
+type Read = Callable[[Events], Generator[list[ConsumedRecord]]]
+
+
 class _Reading:
-    """A generator of records, which threads use in turn.
+    """A generator of lists of records, which threads use in turn.
 
     A waiting thread refers only to this, so that it does not keep an abandoned iterator alive.
     """
 
-    def __init__(self, read: Callable[[Events], Generator[ConsumedRecord]]) -> None:
+    def __init__(self, read: Read) -> None:
         self.events = _UntilClosed()
-        self.records = read(self.events)
+        self.chunks = read(self.events)
+        # The rest of the latest list. Taking a record from it is atomic, so it needs no lock.
+        self.ready: Iterator[ConsumedRecord] = iter(())
         self._lock = threading.RLock()  # A signal handler may run in the thread that holds it.
         _open[self] = os.getpid()
 
     def next(self) -> ConsumedRecord | None:
-        with self._lock:
-            try:
-                return None if self.events.is_closed else next(self.records, None)
-            except _Closed:
-                return None
+        with self._lock, suppress(_Closed, StopIteration):
+            while not self.events.is_closed:
+                for record in self.ready:
+                    return record
+                self.ready = iter(next(self.chunks))
+        return None
 
     def close(self) -> None:
         self.events.is_closed = True
         with self._lock:
             # If a signal has interrupted the generator, it ends when the handler has returned.
-            if getgeneratorstate(self.records) != GEN_RUNNING:
-                self.records.close()
+            if getgeneratorstate(self.chunks) != GEN_RUNNING:
+                self.chunks.close()
 
 
 class RecordIterator(Generator[ConsumedRecord]):
@@ -69,7 +75,7 @@ class RecordIterator(Generator[ConsumedRecord]):
     A wait that is cancelled loses no record: the next wait gets it.
     """
 
-    def __init__(self, read: Callable[[Events], Generator[ConsumedRecord]]) -> None:
+    def __init__(self, read: Read) -> None:
         self._reading = _Reading(read)
         self._awaited: _Call | None = None
 
@@ -88,11 +94,18 @@ class RecordIterator(Generator[ConsumedRecord]):
             raise StopIteration
         return record
 
-    __next__ = send
+    def __next__(self) -> ConsumedRecord:
+        reading = self._reading
+        if self._awaited is None and not reading.events.is_closed:
+            for record in reading.ready:
+                return record
+        return self.send()
 
     def throw(self, *exception: Any) -> ConsumedRecord:
         """End the iterator with an exception, as a generator does."""
-        return self._reading.records.throw(*exception)
+        self._reading.ready = iter(())
+        self._reading.chunks.throw(*exception)
+        raise StopIteration
 
     def close(self) -> None:
         """Commit the finished records, leave the group, and end a waiting loop.

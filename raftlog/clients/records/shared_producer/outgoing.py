@@ -5,10 +5,10 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable, Iterator
 from importlib import import_module
-from itertools import batched
+from itertools import batched, islice
 from typing import Any, Final
 
-from raftlog.base.text.item_groups import groups_of
+from raftlog.base.text.item_groups import fused, groups_of
 from raftlog.clients.connection.errors import InvalidArgument, Refused
 from raftlog.clients.records.librdkafka_producer.topics import Topic
 from raftlog.clients.records.record import JobRecord, Record, is_structured
@@ -48,10 +48,23 @@ class Conversion:
                 yield from self._parts(group)
 
     def _parts(self, items: Iterable[object]) -> Iterator[record_types.Part]:
-        for item in items:
+        rest = fused(items)
+        others: list[object] = []  # The item that has ended a chunk.
+
+        def later() -> Iterator[tuple[None, bytes]]:
+            for item in islice(rest, record_types.CHUNK_RECORDS - 1):
+                if type(item) is not bytes:
+                    others.append(item)
+                    return
+                self._number += 1
+                yield None, item
+
+        for item in rest:
             if type(item) is bytes:  # It is no copy.
-                yield self.outgoing(item)
-                continue
+                yield record_types.Chunk(self.outgoing(item), [None], [item], later=later())
+                if not others:
+                    continue
+                item = others.pop()
             # The rows of a table arrive in these forms.
             if type(item) is record_types.Chunk or (
                 type(item) is record_types.Record and not item.is_copy

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from operator import add
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple, cast, final
@@ -56,6 +57,9 @@ class Chunk(NamedTuple):
     values: Sequence[bytes]
     # The rows of a CSV also differ in their `row`. This yields their records, from an index on.
     rows_from: Callable[[int], Iterator[Record]] | None = None
+    # Further records from a program's generator. Each may take any time, so none is read ahead.
+    # Only a sender and `records` expect them.
+    later: Iterator[tuple[None, bytes]] | None = None
 
     def records(self) -> Iterator[Record]:
         if self.rows_from is not None:
@@ -65,7 +69,8 @@ class Chunk(NamedTuple):
         return (tuple.__new__(Record, pair + rest) for pair in self.pairs())
 
     def pairs(self) -> Iterator[tuple[bytes | None, bytes | None]]:
-        return zip(self.keys, self.values, strict=True)
+        pairs = zip(self.keys, self.values, strict=True)
+        return pairs if self.later is None else chain(pairs, self.later)
 
     def largest(self) -> tuple[int, Record]:
         """Return the first of the largest records, and its index."""
