@@ -21,6 +21,7 @@ from confluent_kafka.serialization import SerializationContext
 from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
 
+from raftlog.clients.records.formats.avro import Avro
 from raftlog.clients.records.schemas.codec import Codec, Schema, Unconvertible, frame_of
 from raftlog.clients.registry.formats.protobuf import Protobuf
 from tests.generated_schemas import AvroSchema, fill, json_schema, json_value, protobuf_schema
@@ -184,3 +185,21 @@ def test_the_schema_may_be_named_in_a_header() -> None:
         codec_of("PROTOBUF", text).decode(data, "value", context.headers)
         == b'{"@type": "Second", "id": 7}'
     )
+
+
+@pytest.mark.parametrize(
+    "kind", ["int", "long", "double", "string", "bytes", {"type": "array", "items": "int"}], ids=str
+)
+def test_the_shortcut_for_a_simple_union_changes_nothing(kind: object) -> None:
+    def outcome(schema: Avro, value: object) -> object:
+        try:
+            return schema.from_json(json.dumps(value).encode())
+        except ValueError as error:
+            return repr(error)
+
+    values = [None, 0, 63, 64, 8191, 8192, -1, 2**31, 2**70, 1.5, "12", "é", "\ud800", True]
+    for branches in (["null", kind], [kind, "null"], [kind]):
+        fast, general = (Avro(json.dumps(branches), {}) for _ in range(2))
+        general.types.unions[general.root].only = None
+        for value in (*values, *([each] for each in values)):
+            assert outcome(fast, value) == outcome(general, value)

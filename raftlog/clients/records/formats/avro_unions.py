@@ -133,6 +133,11 @@ class Union:
             self._short_names = {}
         # True for the usual union: one type, and perhaps null.
         self.is_simple = len(self.branches) - (self.null is not None) <= 1
+        # The branch of such a union, unless its type is logical.
+        others = (index for index in self.order if index != self.null and self.is_simple)
+        self.only = next(
+            (each for each in others if types.logical[self.branches[each]] is None), None
+        )
 
     def _rank(self, branch: AvroType) -> int:
         return RANKS.get(branch.kind, 0) if self._types.logical[branch] is None else 2

@@ -162,6 +162,15 @@ class Writer:
         ):
             self._number(union.null)
             return
+        # Only an object or a cell may mean something else. This halves the time of a usual record.
+        if union.only is not None and type(value) not in (dict, Cell):
+            self._number(union.only)
+            try:
+                self._value(union.branches[union.only], value, depth)
+            except Mismatch:
+                self._budget.spend(ATTEMPT_COST)
+                raise
+            return
 
         # The outcome is cached for objects and lists. Otherwise each level of a tree would try all
         # levels below it again.
@@ -243,6 +252,9 @@ class Writer:
     def _number(self, number: int) -> None:
         if 0 <= number < 64:
             self._out.append(number << 1)
+        elif 0 <= number < 8192:
+            self._out.append(number << 1 & 0x7F | 0x80)
+            self._out.append(number >> 6)
         else:
             self._out += varint(zigzag(number))
 
