@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from enum import StrEnum, auto
 from functools import reduce
@@ -63,8 +63,11 @@ SURE_LONG: Final = "0|[1-9][0-9]{0,17}|[1-8][0-9]{18}"
 DOUBLE_DIGITS_MAX: Final = 17  # No double needs more significant digits.
 EXACT_POWER_MAX: Final = 22  # A double holds the powers of ten up to this one.
 NANOSECONDS: Final = r"\.[0-9]{6}0*[1-9]"
-# It matches each word for no value and each name of a double, with any white space after it.
-MAY_BE_NULL: Final = rf"(?i:{'|'.join(map(re.escape, sorted(NULL_WORDS)))}|-?infinity)[\pZ\pC]*"
+# It matches each word for no value and each name of a double.
+_NO_VALUE: Final = f"(?i:{'|'.join(map(re.escape, sorted(NULL_WORDS)))}|-?infinity)"
+MAY_BE_NULL: Final = rf"{_NO_VALUE}[\pZ\pC]*"
+# It matches each string whose form is not WORD.
+MAY_BE_SPECIAL: Final = re.compile(rf"{SPELLED_NUMBER.pattern}|{DATE.pattern}.*|\s*{_NO_VALUE}\s*")
 
 
 class Form(StrEnum):
@@ -278,21 +281,29 @@ def _of_values(values: Sequence[Any], *, depth: int) -> Summary:
         elif kind is Raw:
             part = _of_fractions({bytes(each).decode() for each in alike})
         else:
-            part = _of_form(Form.BOOLEAN) if kind is bool else _of_strings(set(alike))
+            part = _of_form(Form.BOOLEAN) if kind is bool else _of_strings(alike)
         found = _merged(found, part, depth=depth)
     return found
 
 
 def _of_objects(objects: Sequence[dict[str, Any]], depth: int) -> Summary:
-    # Asking each object for each name would take long if most objects have few of the names.
-    values = defaultdict(list)
-    for name, value in chain.from_iterable(map(dict.items, objects)):
-        values[name].append(value)
+    values = _values_by_name(objects)
     names = list(filter(_is_valid_name, values))
     if depth and len(names) > NESTED_FIELDS_MAX:
         return Summary(frozenset({Form.OBJECT, Form.IRREGULAR}))
     fields = {name: _of_values(values[name], depth=depth + 1) for name in names[:FIELDS_MAX]}
     return Summary(frozenset({Form.OBJECT}), fields=fields)
+
+
+def _values_by_name(objects: Sequence[dict[str, Any]]) -> Mapping[str, Sequence[Any]]:
+    names = tuple(objects[0])
+    if all(map(names.__eq__, map(tuple, objects))):  # The usual case needs no loop in Python.
+        return dict(zip(names, zip(*map(dict.values, objects), strict=True), strict=True))
+    # Asking each object for each name would take long if most objects have few of the names.
+    values = defaultdict(list)
+    for name, value in chain.from_iterable(map(dict.items, objects)):
+        values[name].append(value)
+    return values
 
 
 def _is_valid_name(name: str) -> bool:
@@ -320,11 +331,15 @@ def _of_fractions(texts: set[str]) -> Summary:
 
 
 def _of_strings(texts: Iterable[str]) -> Summary:
+    distinct = set(texts)
+    # Most strings are words. One pattern finds those in a fifth of the time of `form_of_string`.
+    special = list(filter(MAY_BE_SPECIAL.fullmatch, distinct))
     by_form = defaultdict(list)
-    for text in texts:
+    for text in special:
         by_form[form_of_string(text)].append(text)
     numbers = [text for form in (*QUOTED_NUMBERS, Form.CODE) for text in by_form.get(form, ())]
-    return _of_numbers(by_form, numbers, counts_zeros=True)
+    forms = {*by_form, Form.WORD} if len(special) < len(distinct) else by_form
+    return _of_numbers(forms, numbers, counts_zeros=True)
 
 
 def _of_numbers(forms: Iterable[Form], numbers: Iterable[str], *, counts_zeros: bool) -> Summary:

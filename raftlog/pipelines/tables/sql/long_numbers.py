@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import duckdb
+import numpy as np
 import pyarrow.compute as pc
 from msgspec import Raw
 
@@ -36,7 +37,6 @@ LONG_FRACTION: Final = "|".join(
     ]
 )
 LONG_NUMBER: Final = f"{LONG_INTEGER}|{LONG_FRACTION}"
-DIGITS_AS_ZEROS: Final = bytes.maketrans(b"123456789.", b"0000000000")
 
 
 def has_long_number(path: Path) -> bool:
@@ -46,11 +46,24 @@ def has_long_number(path: Path) -> bool:
         while block := source.read(BLOCK_BYTES):
             text = end + block
             # Most files have no such run of digits, and this test is faster than the patterns.
-            may_match = b"0" * (SAFE_DIGITS + 1) in text.translate(DIGITS_AS_ZEROS)
-            if may_match and pc.match_substring_regex(text, LONG_NUMBER).as_py():
+            if (
+                _has_digits(text, SAFE_DIGITS + 1)
+                and pc.match_substring_regex(text, LONG_NUMBER).as_py()
+            ):
                 return True
             end = block[-OVERLAP_BYTES:]
     return False
+
+
+def _has_digits(text: bytes, count: int) -> bool:
+    """True if so many bytes in a row are digits, points or slashes, which are adjacent in ASCII."""
+    begins_run = np.frombuffer(text, np.uint8) - ord(".") <= ord("9") - ord(".")
+    length = 1
+    while length < count:
+        step = min(length, count - length)
+        begins_run = begins_run[:-step] & begins_run[step:]
+        length += step
+    return bool(begins_run.any())
 
 
 def long_fractions_in(database: Any, path: Path) -> dict[Place, Summary]:
