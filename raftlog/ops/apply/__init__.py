@@ -8,6 +8,7 @@ file_writer.py    PURE: the text of the file for a definition
 cluster_state.py  reads the definition of a running cluster
 diff.py           PURE: the steps that lead from a cluster to a file, in a safe order
 steps.py          PURE: the kinds of steps, and how each is shown
+creations.py      sends the new topics in groups
 logins.py         keeps the passwords of new users on disk
 run.py            plans, lets the cluster check the plan, and makes the changes
 """

@@ -47,6 +47,7 @@ from raftlog.clients.connection.wire import check
 from raftlog.pipelines.job_state.partitions import partition_risks
 
 from .cluster_state import read_state
+from .creations import Creations
 from .definition import ClusterFile, Item, Right, login_of
 from .diff import Diff, compare
 from .logins import LoginFolder
@@ -146,9 +147,11 @@ def make_plan(
     own_folder = profiles_file().with_name(LOGINS_FOLDER) / Path(cluster_id).name
     folder = LoginFolder(logins or own_folder, cluster_id=cluster_id)
     jobs = cache(partial(_jobs_by_topic, brokers))
-    for step in diff.steps:
+    creations = Creations(brokers, diff.steps, validate_only=True)
+    for number, step in enumerate(diff.steps):
         try:
-            _within_quota(brokers, partial(_validate, brokers, step, folder, diff))
+            if not creations.succeeds(number):
+                _within_quota(brokers, partial(_validate, brokers, step, folder, diff))
             diff.risks += _risks_of(brokers, step, jobs)
         except Unreachable:
             raise
@@ -185,11 +188,13 @@ def _login_notes(
 
 
 def carry_out(brokers: Brokers, plan: Plan) -> Applied:
-    """Make the steps in their order, and stop at the first that fails."""
+    """Make the steps in their order, and stop at the first that fails, or after its group."""
     plan.check_possible()
+    creations = Creations(brokers, plan.steps, validate_only=False)
     for number, step in enumerate(plan.steps):
         try:
-            _within_quota(brokers, partial(make_step, brokers, step, plan.logins))
+            if not creations.succeeds(number):
+                _within_quota(brokers, partial(make_step, brokers, step, plan.logins))
         except ClientError as error:
             raise _unfinished(plan, number, error) from error
     if any(isinstance(step, AddPartitions) for step in plan.steps):

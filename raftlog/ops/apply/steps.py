@@ -1,4 +1,4 @@
-"""PURE: the steps of a plan. Each is one request."""
+"""PURE: the steps of a plan. Each is one request, but new topics share theirs."""
 
 from __future__ import annotations
 

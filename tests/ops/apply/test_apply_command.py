@@ -19,12 +19,14 @@ from raftlog.base.dead_letters import NEW_TOPIC_CONFIGS
 from raftlog.base.ids import AUTOMATIC_MINIMUM_CONFIG
 from raftlog.base.text.properties import parse_conf
 from raftlog.clients.admin import users
-from raftlog.clients.admin.queries.topics import create_partitions
+from raftlog.clients.admin.queries.topics import create_partitions, send_creations
 from raftlog.clients.connection.errors import NoAnswer, Refused
 from raftlog.clients.connection.session import Session
+from raftlog.clients.connection.unknown_outcomes import UncertainCode
+from raftlog.clients.connection.wire import error_of
 from raftlog.node.core.decision import Decision
 from raftlog.node.core.metadata.records import RESOURCE_TOPIC, ConfigRecord
-from raftlog.ops.apply import run
+from raftlog.ops.apply import creations, run
 from raftlog.ops.apply.definition import Definition, Topic
 from raftlog.ops.apply.diff import ClusterState, compare
 from raftlog.ops.apply.file_parser import parse_file
@@ -156,6 +158,31 @@ def test_a_throttled_step_is_repeated_and_writers_are_awaited_once(
     monkeypatch.setattr(run, "wait_for_writers", lambda: waits.append(None))
     assert "made 2 changes" in apply("[topics]\na.partitions = 2\nb.partitions = 2")
     assert len(waits) == 1
+
+
+@pytest.mark.parametrize("code", [0, Code.POLICY_VIOLATION, UncertainCode(Code.REQUEST_TIMED_OUT)])
+def test_new_topics_share_requests_and_go_alone_after_a_certain_refusal(
+    admin: Admin, monkeypatch: pytest.MonkeyPatch, code: int
+) -> None:
+    groups: list[list[str]] = []
+
+    def send(brokers: Any, topics: Any, *, validate_only: bool) -> object:
+        if validate_only:
+            return send_creations(brokers, topics, validate_only=True)
+        groups.append([topic["name"] for topic in topics])
+        first, *others = topics
+        outcomes = send_creations(brokers, others if code else topics, validate_only=False)
+        return outcomes | {first["name"]: error_of(code)}
+
+    monkeypatch.setattr(creations, "TOPICS_MAX", 2)
+    monkeypatch.setattr(creations, "send_creations", send)
+    text = "[topics]\na.partitions = 1\nb.partitions = 2\nc.partitions = 3"
+    if isinstance(code, UncertainCode):
+        assert "outcome is unknown" in apply(text, status=1)
+    else:
+        apply(text)
+        assert [topic.partition_count for topic in admin.list_topics()] == [1, 2, 3]
+    assert groups == [["a", "b"]]
 
 
 def test_a_run_that_fails_names_the_logins_that_it_has_made(admin: Admin) -> None:

@@ -81,13 +81,33 @@ def create_topics(
 
     Returns the error of each, None for success. Raises ClientError.
     """
+    common = creation_of(
+        brokers,
+        partitions=partitions,
+        replication_factor=replication_factor,
+        configs=configs,
+        assignment=assignment,
+    )
+    creations = [{"name": name, **common} for name in names]
+    return send_creations(brokers, creations, validate_only=validate_only)
+
+
+def creation_of(
+    brokers: Brokers,
+    *,
+    partitions: int | None,
+    replication_factor: int | None,
+    configs: Mapping[str, str] | None,
+    assignment: Sequence[Sequence[int]] | None,
+) -> dict[str, Any]:
+    """Return the fields of a topic in CreateTopics, apart from its name. Raises ClientError."""
     has_defaults = brokers.retry(
         lambda: brokers.client().supports(ApiKey.CREATE_TOPICS, DEFAULTS_VERSION_MIN)
     )
     if not has_defaults and not assignment:
         partitions = partitions or _default(brokers, "num.partitions")
         replication_factor = replication_factor or _default(brokers, "default.replication.factor")
-    common = {
+    return {
         "num_partitions": partitions or -1,
         "replication_factor": replication_factor or -1,
         "assignments": [
@@ -96,10 +116,13 @@ def create_topics(
         ],
         "configs": [{"name": name, "value": value} for name, value in (configs or {}).items()],
     }
-    request = {
-        "topics": [{"name": name, **common} for name in names],
-        "validate_only": validate_only,
-    }
+
+
+def send_creations(
+    brokers: Brokers, creations: Sequence[Mapping[str, Any]], *, validate_only: bool
+) -> dict[str, Refused | None]:
+    """Like `create_topics`, for topics with their own fields."""
+    request = {"topics": creations, "validate_only": validate_only}
     return _change(brokers, ApiKey.CREATE_TOPICS, request, is_shown=lambda count: count > 0)
 
 
