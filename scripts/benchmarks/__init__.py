@@ -28,8 +28,9 @@ pipeline_map.py measures the console's map.
 
 http_input.py measures `raftlog http` beside the applications of http_yardsticks.py.
 
-interfaces.py times the cases of interfaces_cases.py with interfaces_runner.py. Their rows are in
-interfaces_data.py, and their scripts in interfaces_programs.py.
+interfaces.py times the cases of interfaces_cases.py and interfaces_options.py with
+interfaces_runner.py. Their rows are in interfaces_data.py, and their scripts in
+interfaces_programs.py.
 
 disk.py measures a durable cluster on an imitated device.
 

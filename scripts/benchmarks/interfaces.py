@@ -8,6 +8,9 @@ CPU time and peak memory leave out the node.
 `raftlog.work` is compared with a loop that commits after each job, `raftlog http` with uvicorn and
 confluent-kafka, and the console with a script that prints the same records. kcat gets a column if
 it is on the PATH. Needs Linux.
+
+With --options, the rows are the options that work on each record, with the flights of nycflights13,
+and the commands whose work grows with the number of topics.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ from raftlog_cli.terminal.output import print_table
 
 from benchmarks.interfaces_cases import CASES, Case
 from benchmarks.interfaces_data import NARROW, Shape
+from benchmarks.interfaces_options import OPTION_CASES
 from benchmarks.interfaces_runner import RunFailed, Runner, Sample
 from benchmarks.measures import MEBIBYTE, number
 from benchmarks.shared import ONE_NODE
@@ -51,7 +55,7 @@ class Trial(NamedTuple):
 
 
 class Result(NamedTuple):
-    """What the sides of a trial have needed. `smaller` is raftlog with a tenth of the records."""
+    """What the sides of a trial have needed. The smaller ones had a tenth of the records."""
 
     name: str
     records: int
@@ -59,15 +63,18 @@ class Result(NamedTuple):
     script: Sample
     kcat: Sample | None = None
     smaller: Sample | None = None
+    smaller_script: Sample | None = None
 
     @property
     def gap(self) -> float:
         return self.ours.seconds / self.script.seconds
 
 
-def trials_of(records: int, pattern: re.Pattern[str], *, for_growth: bool) -> Iterator[Trial]:
-    for case in CASES:
-        trials = [] if for_growth else [Trial(case, NARROW, 1)]
+def trials_of(
+    records: int, pattern: re.Pattern[str], *, for_growth: bool, for_options: bool = False
+) -> Iterator[Trial]:
+    for case in OPTION_CASES if for_options else CASES:
+        trials = [] if for_growth or for_options else [Trial(case, NARROW, 1)]
         trials += [
             Trial(case, shape, max(2 * GROWTH, records // shape.divisor // case.divisor))
             for shape in case.shapes
@@ -89,7 +96,10 @@ def measure(runner: Runner, trial: Trial, runs: int, *, for_growth: bool) -> Res
 
     if for_growth:
         fewer = records // GROWTH
-        smaller = {"smaller": [runner.sample(case.ours, shape, fewer) for _ in range(runs)]}
+        smaller: dict[str, list[Sample]] = {"smaller": [], "smaller_script": []}
+        for _ in range(runs):
+            smaller["smaller"].append(runner.sample(case.ours, shape, fewer))
+            smaller["smaller_script"].append(runner.sample(case.script, shape, fewer))
         check_moved(smaller, None if case.selects else fewer)
         samples |= smaller
     return Result(trial.name, records, **{name: summary(each) for name, each in samples.items()})
@@ -137,20 +147,21 @@ def table_of_gaps(results: Sequence[Result]) -> Table:
 
 
 def table_of_growth(results: Sequence[Result]) -> Table:
-    columns = ["case", "records", "gap", "time", "with a tenth", "factor"]
+    columns = ["case", "records", "gap", "with a tenth", "time", "with a tenth", "factor"]
     columns += ["memory", "with a tenth", "factor"]
     rows = [
         [
             result.name,
             f"{result.records:,}",
             number(result.gap),
+            number(result.smaller.seconds / result.smaller_script.seconds),
             *map(time_text, (result.ours, result.smaller)),
             number(result.ours.seconds / result.smaller.seconds),
             *map(memory_text, (result.ours, result.smaller)),
             number(result.ours.memory_bytes / result.smaller.memory_bytes),
         ]
         for result in results
-        if result.smaller is not None
+        if result.smaller is not None and result.smaller_script is not None
     ]
     return columns, rows
 
@@ -176,7 +187,7 @@ def parser_of_options() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="scripts/bench interfaces",
         description=__doc__,
-        epilog="cases:\n" + "\n".join(f"  {case.name}" for case in CASES),
+        epilog="cases:\n" + "\n".join(f"  {case.name}" for case in (*CASES, *OPTION_CASES)),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
@@ -190,6 +201,9 @@ def parser_of_options() -> argparse.ArgumentParser:
         default="",
         metavar="PATTERN",
         help="a regular expression for the names of rows, such as 'consume.*: (one|flights)'",
+    )
+    parser.add_argument(
+        "--options", action="store_true", help="time the options, and the commands for many topics"
     )
     parser.add_argument("--runs", type=int, default=1, help="runs of each side (default 1)")
     parser.add_argument("--growth", action="store_true", help="compare with a tenth of the records")
@@ -207,7 +221,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         pattern = re.compile(options.only)
     except re.error as error:
         parser.error(f"--only is not a regular expression: {error}")
-    trials = list(trials_of(options.records, pattern, for_growth=options.growth))
+    trials = list(
+        trials_of(options.records, pattern, for_growth=options.growth, for_options=options.options)
+    )
     if not trials:
         parser.error(f"no row matches {options.only!r}; --help lists the cases")
 

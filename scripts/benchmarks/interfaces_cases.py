@@ -4,7 +4,10 @@ A command starts with `raftlog`, `kcat` or the name of a function in interfaces_
 have these placeholders:
 
     {lines}, {records}, {csv}, {parquet}   a file with the rows
-    {source}                               a topic with the rows
+    {jsonl}, {pairs}, {avsc}               the lines as .jsonl, as KEY=VALUE, and their Avro schema
+    {saved}                                the name of a new file, without its suffix
+    {source}, {keyed}, {encoded}           a topic with the rows: plain, with keys, or in Avro
+    {wanted}, {applied}                    a file for `apply`, whose topics are missing, or exist
     {target}                               an empty topic
     {other}                                another topic, with one record
     {count}, {key}, {number}, {limit}      the number of rows, two of their fields, and a value
@@ -50,17 +53,20 @@ class Side(NamedTuple):
 
     `moved` finds the number of records in its output. Without it, those in {target} are counted.
     A `server` is started first, with `--port`, and gets `warm_up`. The CPU time and the memory are
-    then those of the server.
+    then those of the server. `needs` has placeholders that the command does not name, and `status`
+    is its exit status.
     """
 
     command: str
     moved: Callable[[Path], int] | None = None
     server: str | None = None
     warm_up: str | None = None
+    needs: str = ""
+    status: int = 0
 
 
 class Case(NamedTuple):
-    """A job. It runs with one narrow record, and with many records of each of its `shapes`.
+    """A job. It runs with many records of each of its `shapes`, and those of CASES also with one.
 
     A slow job has a `divisor`, so that it gets fewer records. A job that `selects` moves only some.
     """

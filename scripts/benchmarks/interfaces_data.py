@@ -6,7 +6,7 @@ import csv
 import itertools
 import json
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -20,6 +20,7 @@ CITIES: Final = ("Berlin", "Lagos", "Lima", "Mumbai", "New York", "Osaka", "São
 WIDE_FIELDS: Final = 100
 # The first row of each shape has a greater number, so that a filter finds a lone record.
 LIMIT: Final = 900
+MADE_TOPIC: Final = "made_"  # Begins the names of the topics in a file for `apply`.
 
 
 class Shape(NamedTuple):
@@ -67,6 +68,7 @@ def flight_rows() -> Iterator[Row]:
 NARROW: Final = Shape("narrow", narrow_rows, key="city", number="amount", divisor=1)
 WIDE: Final = Shape("wide", wide_rows, key="city", number="amount", divisor=40)
 FLIGHTS: Final = Shape("flights", flight_rows, key="carrier", number="distance", divisor=8)
+TOPICS: Final = NARROW._replace(name="topics", divisor=40_000)  # It counts topics, and not rows.
 
 
 def write_lines(path: Path, shape: Shape, count: int) -> None:
@@ -101,5 +103,30 @@ def write_parquet(path: Path, lines: Path) -> None:
     pyarrow.parquet.write_table(table.cast(pyarrow.schema(fields)), path)
 
 
+def write_pairs(path: Path, lines: Path) -> None:
+    with lines.open("rb") as source, path.open("wb") as file:
+        file.writelines(b"%d=%b" % pair for pair in enumerate(source))
+
+
+def write_schema(path: Path, _lines: Path) -> None:
+    """Write the Avro schema of the flights."""
+    path.write_text(json.dumps(flights.avro_schema()), encoding="utf-8")
+
+
+def write_topics(path: Path, topics: Mapping[str, Mapping[str, str]]) -> None:
+    """Write a file for `apply`. Each topic has one partition, and these configs."""
+    with path.open("w", encoding="utf-8") as file:
+        for name, configs in topics.items():
+            file.write(f"[topics.{name}]\npartitions = 1\n")
+            file.writelines(f'"{config}" = {value}\n' for config, value in configs.items())
+
+
 # The keys are the suffixes of the files, and their placeholders in the commands of the cases.
-CONVERSIONS: Final = {"records": write_records, "csv": write_csv, "parquet": write_parquet}
+CONVERSIONS: Final = {
+    "records": write_records,
+    "csv": write_csv,
+    "parquet": write_parquet,
+    "jsonl": Path.hardlink_to,
+    "pairs": write_pairs,
+    "avsc": write_schema,
+}

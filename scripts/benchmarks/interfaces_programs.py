@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 BATCH = 1000
 TIMEOUT_S = 60
+FRAME = b"\0\0\0\0\1"  # Names the schema with the id 1.
 
 
 # Programs that call raftlog.
@@ -99,6 +100,94 @@ def produce_table(topic: str, path: str) -> None:
     _send(topic, ((None, json.dumps(row)) for batch in batches for row in batch.to_pylist()))
 
 
+def produce_rest(topic: str, path: str, skipped: str) -> None:
+    import itertools
+
+    _send(topic, ((None, line) for line in itertools.islice(_lines(path), int(skipped), None)))
+
+
+def produce_packed(topic: str, path: str, compression: str) -> None:
+    _send(topic, ((None, line) for line in _lines(path)), {"compression.type": compression})
+
+
+def produce_text(topic: str, path: str, encoding: str) -> None:
+    with open(path, encoding=encoding) as file:
+        _send(topic, ((None, line[:-1]) for line in file))
+
+
+def produce_pairs(topic: str, path: str) -> None:
+    parts = (line.partition(b"=") for line in _lines(path))
+    _send(topic, ((key, value or None) for key, _, value in parts))
+
+
+def produce_with_header(topic: str, path: str, name: str, value: str) -> None:
+    headers = [(name, value.encode())]
+    _send_fields(topic, ({"value": line, "headers": headers} for line in _lines(path)))
+
+
+def produce_with_times(topic: str, path: str, field: str) -> None:
+    import json
+    from datetime import datetime
+
+    def time_ms(line: bytes) -> int:
+        return round(datetime.fromisoformat(json.loads(line)[field]).timestamp() * 1000)
+
+    _send_fields(topic, ({"value": line, "timestamp": time_ms(line)} for line in _lines(path)))
+
+
+def produce_transactions(topic: str, path: str, name: str, size: str) -> None:
+    import itertools
+
+    producer, _ = _producer(topic, {"transactional.id": name})
+    producer.init_transactions(TIMEOUT_S)
+    for lines in itertools.batched(_lines(path), int(size), strict=False):
+        producer.begin_transaction()
+        for line in lines:
+            producer.produce(topic, line)
+        producer.commit_transaction(TIMEOUT_S)  # It fails if a record has failed.
+
+
+def produce_typed(topic: str, path: str, types: str) -> None:
+    _send_typed(topic, path, dict(pair.split("=") for pair in types.split(",")))
+
+
+def produce_inferred(topic: str, path: str) -> None:
+    """Give each column the first type that takes all its cells."""
+    import csv
+    from contextlib import suppress
+
+    with open(path, encoding="utf-8", newline="") as file:
+        rows = csv.reader(file)
+        columns: dict[str, set[str]] = {name: set() for name in next(rows)}
+        for row in rows:
+            for cells, cell in zip(columns.values(), row, strict=True):
+                cells.add(cell)
+    types = {}
+    for name, cells in columns.items():
+        for kind, convert in _converters().items():
+            with suppress(ValueError):
+                list(map(convert, filter(None, cells)))
+                types[name] = kind
+                break
+    _send_typed(topic, path, types)
+
+
+def produce_avro(topic: str, path: str, schema_path: str) -> None:
+    import io
+    import json
+
+    import fastavro
+
+    schema = fastavro.schema.load_schema(schema_path)
+
+    def encoded(line: bytes) -> bytes:
+        output = io.BytesIO()
+        fastavro.schemaless_writer(output, schema, json.loads(line))
+        return FRAME + output.getvalue()
+
+    _send(topic, ((None, encoded(line)) for line in _lines(path)))
+
+
 def count_values(topic: str) -> None:
     print(sum(1 for batch in _batches(topic) for message in batch if message.value()))
 
@@ -136,22 +225,117 @@ def print_above(topic: str, field: str, limit: str) -> None:
                 sys.stdout.buffer.write(message.value() + b"\n")
 
 
+def print_with_key(topic: str, key: str) -> None:
+    wanted = key.encode()
+    _print(message.value() for message in _messages(topic) if message.key() == wanted)
+
+
+def print_matching(topic: str, pattern: str) -> None:
+    import re
+
+    values = (message.value() for message in _messages(topic))
+    _print(filter(re.compile(pattern.encode()).search, values))
+
+
+def print_since(topic: str, seconds: str) -> None:
+    import time
+
+    since_ms = (time.time() - int(seconds)) * 1000
+    _print(message.value() for message in _messages(topic) if message.timestamp()[1] >= since_ms)
+
+
+def print_fields(topic: str) -> None:
+    _print(
+        b"%b %d %b %b" % (date.encode(), message.offset(), message.key(), message.value())
+        for date, message in _with_dates(topic)
+    )
+
+
+def print_csv(topic: str) -> None:
+    import csv
+
+    writer = csv.writer(sys.stdout)
+    writer.writerow(["partition", "offset", "timestamp", "key", "value"])
+    writer.writerows(
+        (each.partition(), each.offset(), date, each.key().decode(), each.value().decode())
+        for date, each in _with_dates(topic)
+    )
+
+
+def print_indented(topic: str) -> None:
+    import json
+
+    _print(json.dumps(json.loads(each.value()), indent=2).encode() for each in _messages(topic))
+
+
+def print_avro(topic: str, schema_path: str) -> None:
+    import io
+    import json
+
+    import fastavro
+
+    schema = fastavro.schema.load_schema(schema_path)
+    payloads = (io.BytesIO(message.value()[len(FRAME) :]) for message in _messages(topic))
+    _print(json.dumps(fastavro.schemaless_reader(each, schema)).encode() for each in payloads)
+
+
+def print_in_group(topic: str, group: str, count: str) -> None:
+    from confluent_kafka import Consumer
+
+    consumer = Consumer(_consumer_settings(group))
+    consumer.subscribe([topic])
+    left = int(count)
+    while left:
+        batch: list[Any] = consumer.consume(min(BATCH, left), TIMEOUT_S)
+        _print(message.value() for message in batch)
+        left -= len(batch)
+        consumer.commit(asynchronous=left > 0)
+    consumer.close()
+
+
+def save(topic: str, path: str) -> None:
+    import pyarrow as pa
+    import pyarrow.csv
+    import pyarrow.parquet
+
+    tables = [pa.Table.from_batches([batch]) for batch in _arrow_batches(topic)]
+    write = pyarrow.csv.write_csv if path.endswith(".csv") else pyarrow.parquet.write_table
+    write(pa.concat_tables(tables, promote_options="default"), path)
+
+
 def sum_by_key(topic: str, key: str, field: str) -> None:
+    import json
+
+    _print_sums((json.loads(message.value()) for message in _messages(topic)), key, field)
+
+
+def sum_file_by_key(path: str, key: str, field: str) -> None:
+    import csv
+    import json
+
+    with open(path, encoding="utf-8", newline="") as file:
+        rows = csv.DictReader(file) if path.endswith(".csv") else map(json.loads, file)
+        _print_sums(rows, key, field)
+
+
+def _print_sums(rows: Iterable[Any], key: str, field: str) -> None:
     import json
     from collections import Counter
 
     counts: Counter[object] = Counter()
     sums: Counter[object] = Counter()
-    for batch in _batches(topic):
-        for message in batch:
-            row = json.loads(message.value())
-            counts[row[key]] += 1
-            sums[row[key]] += row[field]
+    for row in rows:
+        counts[row[key]] += 1
+        sums[row[key]] += int(row[field])
     for name, count in counts.items():
         print(json.dumps({key: name, "records": count, "total": sums[name]}))
 
 
 def read_to_arrow(topic: str) -> None:
+    print(sum(map(len, _arrow_batches(topic))))
+
+
+def _arrow_batches(topic: str) -> Iterator[Any]:
     import json
 
     import pyarrow as pa
@@ -164,7 +348,7 @@ def read_to_arrow(topic: str) -> None:
         row["_key"] = message.key()
         return row
 
-    print(sum(len(pa.RecordBatch.from_pylist(list(map(row_of, each)))) for each in _batches(topic)))
+    return (pa.RecordBatch.from_pylist(list(map(row_of, each))) for each in _batches(topic))
 
 
 def commit_each(topic: str, group: str, count: str) -> None:
@@ -192,6 +376,67 @@ def list_topics() -> None:
     print(
         json.dumps([{"topic": name, "partitions": len(topics[name].partitions)} for name in names])
     )
+
+
+def create_topics(path: str) -> None:
+    from confluent_kafka.admin import AdminClient
+    from confluent_kafka.cimpl import NewTopic
+
+    admin = AdminClient(_settings())
+    topics = [
+        NewTopic(name, int(values.pop("partitions")), config=values)
+        for name, values in _wanted_topics(path).items()
+    ]
+    for name, created in admin.create_topics(topics).items():
+        created.result()
+        print(name)
+
+
+def compare_topics(path: str) -> None:
+    if not _wanted_topics(path).items() <= _described_topics().items():
+        sys.exit("the cluster differs")
+    print("the cluster is as the file says")
+
+
+def export_topics() -> None:
+    for name, values in _described_topics().items():
+        print(
+            f"[topics.{name}]", *(f'"{key}" = "{each}"' for key, each in values.items()), sep="\n"
+        )
+
+
+def print_led_alone(node: str) -> None:
+    """Print the partitions that have no other replica in sync."""
+    from confluent_kafka.admin import AdminClient
+
+    admin = AdminClient(_settings())
+    for name, topic in admin.list_topics(timeout=TIMEOUT_S).topics.items():
+        for number, partition in topic.partitions.items():
+            if partition.isrs == [int(node)]:
+                print(name, number)
+
+
+def _wanted_topics(path: str) -> dict[str, dict[str, str]]:
+    import tomllib
+
+    with open(path, "rb") as file:
+        topics = tomllib.load(file)["topics"]
+    return {name: {key: str(each[key]) for key in each} for name, each in topics.items()}
+
+
+def _described_topics() -> dict[str, dict[str, str]]:
+    """Return the number of partitions and the own configs of each topic."""
+    from confluent_kafka.admin import AdminClient, ConfigResource, ConfigSource
+
+    admin = AdminClient(_settings())
+    topics = admin.list_topics(timeout=TIMEOUT_S).topics
+    found = {name: {"partitions": str(len(topic.partitions))} for name, topic in topics.items()}
+    resources = [ConfigResource("topic", name) for name in topics]
+    for resource, configs in admin.describe_configs(resources).items():
+        for each in configs.result().values():
+            if each.source == ConfigSource.DYNAMIC_TOPIC_CONFIG.value:
+                found[resource.name][each.name] = each.value
+    return found
 
 
 def serve_http(topic: str, _port_option: str, port: str) -> None:
@@ -296,13 +541,21 @@ def _consumer_settings(group: str) -> dict[str, Any]:
     }
 
 
-def _send(topic: str, records: Iterable[tuple[Any, Any]]) -> None:
+def _producer(topic: str, settings: dict[str, Any] | None = None) -> tuple[Any, list[Any]]:
+    """Return a producer, and the list that gets its failures."""
     from confluent_kafka import Producer
 
-    failures = []
+    failures: list[Any] = []
     reports = {"delivery.report.only.error": True, "on_delivery": lambda e, _: failures.append(e)}
-    producer = Producer(_settings() | {"enable.idempotence": True} | reports)
+    producer = Producer(_settings() | {"enable.idempotence": True} | reports | (settings or {}))
     producer.list_topics(topic)  # Otherwise, librdkafka may look for the topic a second later.
+    return producer, failures
+
+
+def _send(
+    topic: str, records: Iterable[tuple[Any, Any]], settings: dict[str, Any] | None = None
+) -> None:
+    producer, failures = _producer(topic, settings)
     for key, value in records:
         while True:
             try:
@@ -310,8 +563,69 @@ def _send(topic: str, records: Iterable[tuple[Any, Any]]) -> None:
                 break
             except BufferError:
                 producer.poll(0.01)
+    _flush(producer, failures)
+
+
+def _send_fields(topic: str, records: Iterable[dict[str, Any]]) -> None:
+    """Like `_send`, with keyword arguments, which are slower."""
+    producer, failures = _producer(topic)
+    for fields in records:
+        while True:
+            try:
+                producer.produce(topic, **fields)
+                break
+            except BufferError:
+                producer.poll(0.01)
+    _flush(producer, failures)
+
+
+def _flush(producer: Any, failures: list[Any]) -> None:
     if producer.flush(TIMEOUT_S) or failures:
         sys.exit(f"not all records were written: {failures[:1]}")
+
+
+def _converters() -> dict[str, Any]:
+    from datetime import datetime
+
+    return {
+        "long": int,
+        "double": float,
+        "timestamp": lambda cell: datetime.fromisoformat(cell).isoformat(),
+    }
+
+
+def _send_typed(topic: str, path: str, types: dict[str, str]) -> None:
+    import csv
+    import json
+
+    converters = [(name, _converters()[kind]) for name, kind in types.items()]
+
+    def typed(row: dict[str, Any]) -> str:
+        for name, convert in converters:
+            row[name] = convert(row[name]) if row[name] else None
+        return json.dumps(row)
+
+    with open(path, encoding="utf-8", newline="") as file:
+        _send(topic, ((None, typed(row)) for row in csv.DictReader(file)))
+
+
+def _print(lines: Iterable[bytes]) -> None:
+    for line in lines:
+        sys.stdout.buffer.write(line + b"\n")
+
+
+def _messages(topic: str) -> Iterator[Any]:
+    import itertools
+
+    return itertools.chain.from_iterable(_batches(topic))
+
+
+def _with_dates(topic: str) -> Iterator[tuple[str, Any]]:
+    from datetime import UTC, datetime
+
+    for message in _messages(topic):
+        moment = datetime.fromtimestamp(message.timestamp()[1] / 1000, UTC)
+        yield moment.isoformat(timespec="milliseconds"), message
 
 
 def _batches(topic: str, tail: int | None = None) -> Iterator[list[Any]]:

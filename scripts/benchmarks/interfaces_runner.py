@@ -17,12 +17,27 @@ from clusters.local_cluster import LocalCluster, cpu_s, peak_memory_bytes
 from benchmarks import interfaces_programs
 from benchmarks.http_input import serving
 from benchmarks.interfaces_cases import Side
-from benchmarks.interfaces_data import CONVERSIONS, LIMIT, NARROW, Shape, write_lines
+from benchmarks.interfaces_data import (
+    CONVERSIONS,
+    LIMIT,
+    MADE_TOPIC,
+    NARROW,
+    Shape,
+    write_lines,
+    write_topics,
+)
 from raftlog import Admin
 from raftlog.clients.children.processes import raftlog_command
 from raftlog.ops.local.ports import free_ports
 
 PROGRAM: Final = (sys.executable, "-P", interfaces_programs.__file__)
+# The command that fills each kind of topic.
+FILLERS: Final = {
+    "source": "produce_lines {topic} {lines}",
+    "keyed": "produce_by_key {topic} {lines} {key}",
+    "encoded": "raftlog produce {topic} --registry local --schema {avsc} --file {lines}",
+}
+DAY_MS: Final = 86_400_000
 
 
 class RunFailed(Exception):
@@ -53,6 +68,11 @@ class Runner:
             values = self._values(side, shape, count)
             if side.moved is None:
                 values["target"] = stack.enter_context(self._empty_topic())
+            for kind in ("wanted", "applied"):
+                if f"{{{kind}}}" in side.command + side.needs:
+                    values[kind] = stack.enter_context(self._topics_file(count, kind == "applied"))
+            for path in self._cluster.directory.glob("saved.*"):
+                path.unlink()
             server = None
             if side.server is not None:
                 command = arguments_of(side.server, values)
@@ -62,7 +82,7 @@ class Runner:
                 self._run(arguments_of(side.warm_up, values))
 
             before_s = 0 if server is None else cpu_s(server.pid)
-            sample = self._run(arguments_of(side.command, values))
+            sample = self._run(arguments_of(side.command, values), side.status)
 
             if server is not None:
                 used_s = cpu_s(server.pid) - before_s
@@ -81,14 +101,17 @@ class Runner:
             "group": f"group-{next(self._numbers)}",
             "port": str(self._port or free_ports(1)[0]),
             "servers": self._cluster.bootstrap_servers,
-            "other": self._topic_of("other", NARROW, 1),
+            "other": self._topic_of("other", "source", NARROW, 1),
+            "saved": os.fspath(self._cluster.directory / "saved"),
         }
-        for kind in ("lines", *CONVERSIONS):
+        for kind in FILLERS:
             if f"{{{kind}}}" in side.command:
-                values[kind] = os.fspath(self._file_of(kind, shape, count))
-        if "{source}" in side.command:
-            values["source"] = self._topic_of(f"{shape.name}_{count}", shape, count)
-        return values
+                values[kind] = self._topic_of(f"{kind}_{shape.name}_{count}", kind, shape, count)
+        return values | self._files_in(side.command, shape, count)
+
+    def _files_in(self, command: str, shape: Shape, count: int) -> dict[str, str]:
+        kinds = (kind for kind in ("lines", *CONVERSIONS) if f"{{{kind}}}" in command)
+        return {kind: os.fspath(self._file_of(kind, shape, count)) for kind in kinds}
 
     def _file_of(self, kind: str, shape: Shape, count: int) -> Path:
         path = self._cluster.directory / f"{shape.name}_{count}.{kind}"
@@ -100,11 +123,11 @@ class Runner:
             CONVERSIONS[kind](path, self._file_of("lines", shape, count))
         return path
 
-    def _topic_of(self, name: str, shape: Shape, count: int) -> str:
+    def _topic_of(self, name: str, kind: str, shape: Shape, count: int) -> str:
         if name not in self._sources:
             self._admin.create_topic(name, partitions=1)
-            lines = self._file_of("lines", shape, count)
-            self._run([*PROGRAM, "produce_lines", name, os.fspath(lines)])
+            files = self._files_in(FILLERS[kind], shape, count)
+            self._run(arguments_of(FILLERS[kind], {"topic": name, "key": shape.key, **files}))
             self._sources.add(name)
         return name
 
@@ -117,10 +140,24 @@ class Runner:
         finally:
             self._admin.delete_topics([name])
 
+    @contextmanager
+    def _topics_file(self, count: int, is_applied: bool) -> Iterator[str]:
+        """Yield a file for `apply` whose topics all differ, and delete them afterwards."""
+        prefix = f"{MADE_TOPIC}{next(self._numbers)}_"
+        topics = {f"{prefix}{n}": {"retention.ms": str(DAY_MS * (n + 1))} for n in range(count)}
+        path = self._cluster.directory / "cluster.toml"
+        write_topics(path, topics)
+        if is_applied:
+            self._run([*PROGRAM, "create_topics", os.fspath(path)])
+        try:
+            yield os.fspath(path)
+        finally:
+            self._admin.delete_topics(list(topics), on_error=lambda _name, _error: None)
+
     def _records_in(self, topic: str) -> int:
         return sum(record.offset + 1 for record in self._admin.consume(topic, offset=-1))
 
-    def _run(self, command: list[str]) -> Sample:
+    def _run(self, command: list[str], status: int = 0) -> Sample:
         """Time a command, whose output goes into a file. Raises RunFailed."""
         report = self._cluster.directory / "report"
         variables = os.environ | {"KAFKA_BOOTSTRAP_SERVERS": self._cluster.bootstrap_servers}
@@ -136,7 +173,7 @@ class Runner:
                 text=True,
                 check=False,
             )
-        if done.returncode:
+        if done.returncode != status:
             raise RunFailed(f"`{shlex.join(command)}` has failed: {done.stderr.strip()}")
         seconds, used_s, memory_bytes = report.read_text().split()
         return Sample(float(seconds), float(used_s), int(memory_bytes))

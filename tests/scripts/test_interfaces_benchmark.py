@@ -9,11 +9,12 @@ from benchmarks import interfaces_programs
 from benchmarks.interfaces import check_moved, trials_of
 from benchmarks.interfaces_cases import CASES
 from benchmarks.interfaces_data import FLIGHTS, LIMIT, NARROW, WIDE
+from benchmarks.interfaces_options import OPTION_CASES
 from benchmarks.interfaces_runner import PROGRAM, RunFailed, Sample, arguments_of
 
 
 def test_each_command_fits_the_program_that_it_names():
-    sides = [side for case in CASES for side in (case.ours, case.script)]
+    sides = [side for case in (*CASES, *OPTION_CASES) for side in (case.ours, case.script)]
     commands = [side.command for side in sides] + [side.warm_up for side in sides if side.warm_up]
     commands += [f"{side.server} --port 1" for side in sides if side.server]
     for command in commands:
