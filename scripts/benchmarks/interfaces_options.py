@@ -133,7 +133,9 @@ OPTION_CASES: Final = (
         "--registry local --schema {avsc} --file {lines}",
         "produce_avro {lines} {avsc}",
     )._replace(divisor=AVRO_DIVISOR),
-    consume("--registry", "{encoded} --registry local", "print_avro {encoded} {avsc}")._replace(divisor=AVRO_DIVISOR),
+    consume("--registry", "{encoded} --registry local", "print_avro {encoded} {avsc}")._replace(
+        divisor=AVRO_DIVISOR
+    ),
     Case(
         "apply",
         Side("raftlog apply {wanted}", made_topics_in),

@@ -478,8 +478,8 @@ def copy_of_rows(
             writer.writerows(table)
             has_unnamed |= any("" in row for row in group)
             row_count += len(group)
-            for name, texts in zip(columns, zip(*table, strict=True), strict=False):
-                cells.add(name, set(texts))
+            for name, column in zip(columns, zip(*table, strict=True), strict=False):
+                cells.add(name, set(column))
 
     names = distinct([*columns, UNNAMED])
     *columns, unnamed = map(quoted_name, names)
