@@ -13,6 +13,7 @@ import math
 import multiprocessing
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -200,8 +201,16 @@ def _parse_options() -> argparse.Namespace:
     return options
 
 
+def _stop(*_: object) -> None:
+    """End the trials' processes, whose nodes and clients end with them."""
+    for child in multiprocessing.active_children():
+        child.terminate()
+    sys.exit("bench: interrupted")
+
+
 def main() -> int:
     options = _parse_options()
+    signal.signal(signal.SIGTERM, _stop)
     directory = Path(tempfile.mkdtemp(prefix="raftlog-faults-"))
     say(f"the logs are in {directory}")
     try:
