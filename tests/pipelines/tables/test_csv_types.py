@@ -68,3 +68,14 @@ def test_the_zone_is_named_if_a_time_has_none(first):
     kind, zone, _ = inferred([first, "2026-01-31 12:00:00"])
     assert kind == "timestamp"
     assert time.tzname[0] in zone
+
+
+@pytest.mark.parametrize("line_end", ["\r", "\n", "\r\n"], ids=repr)
+@pytest.mark.parametrize("place", [0, 1])
+def test_a_line_end_inside_a_cell_changes_no_type(line_end, place):
+    marks = DecimalMarks(None, as_option)
+    notes = ["plain", "plain"]
+    notes[place] = f"two{line_end}lines"
+    rows = [Row(cells={"n": "1", "note": note}, line=2, marks=marks) for note in notes]
+    types, _ = infer_types(iter(rows), decimal_mark=None, warn=pytest.fail)
+    assert types == {"n": "long", "note": "string"}

@@ -62,7 +62,7 @@ CSV_FUNCTIONS: Final = ("read_csv", "read_csv_auto")
 UNNAMED: Final = "column0"
 PLAIN_CSV: Final = (
     """header = false, delim = ',', quote = '"', escape = '"', comment = '', """
-    "skip = 0, sample_size = -1"
+    "new_line = '\\n', skip = 0, sample_size = -1"
 )
 # A number as people write it, also with a currency or a decimal comma. Leading zeros mean a code.
 NUMBER: Final = re.compile(
@@ -507,8 +507,7 @@ def copy_of_rows(
     query = with_types(dict.fromkeys(unfit, "varchar"))
     texts = (
         f"select {selected} from read_csv({quoted_string(str(copy))}, {PLAIN_CSV}, "
-        f"auto_detect = false, new_line = '\\n', "
-        f"columns = {struct_of(dict.fromkeys(names, 'varchar'))})"
+        f"auto_detect = false, columns = {struct_of(dict.fromkeys(names, 'varchar'))})"
     )
     return Copy(query, numbers, cells.with_words, with_types, separator, texts)
 
