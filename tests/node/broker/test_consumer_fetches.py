@@ -169,3 +169,20 @@ def test_a_shared_read_is_what_the_file_gives_and_is_read_once(tmp_path, seed):
                     assert first is second
 
     asyncio.run(main())
+
+
+def test_a_read_that_its_limit_has_cut_short_is_not_shared_with_a_larger_limit(tmp_path):
+    async def main():
+        async with filled(tmp_path) as broker:
+            log = broker.log()
+            start = log.log_end_offset
+            small, large = batch("a"), batch("b" * 100_000)
+            for records in (small, large):
+                log.append_as_leader(records, leader_epoch=0, now_ms=0, is_fetched_next=True)
+            sizes = [
+                len(log.read(start, size_bytes_max=size_bytes_max, end_offset=start + 2))
+                for size_bytes_max in (50_000, 1 << 20)
+            ]
+            assert sizes == [len(small), len(small) + len(large)]
+
+    asyncio.run(main())

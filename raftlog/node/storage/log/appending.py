@@ -49,6 +49,8 @@ from raftlog.node.storage.segments.log_segments import OFFSET_MAX
 from raftlog.node.storage.segments.markers import end_marker
 from raftlog.node.storage.segments.segment import Segment
 
+_NO_LIMIT: Final = 2**31  # More bytes than a fetch can ask for.
+
 # Indexes into `HeaderFields`, which has the fields of `BatchHeader`.
 _BASE_OFFSET: Final = 0
 _LENGTH: Final = 1
@@ -458,9 +460,10 @@ class LogAppends(LogState):
                 )
                 if aborted is not None:
                     segments.add_aborted(aborted)
-        self.kept = (
-            None if kept is None else (self.log_end_offset, last_offset + 1, segments.changes, kept)
-        )
+        if kept is None:
+            self.kept = None
+        else:
+            self.kept = (self.log_end_offset, last_offset + 1, _NO_LIMIT, segments.changes, kept)
         self.log_end_offset = last_offset + 1
 
     def forget_kept(self) -> None:

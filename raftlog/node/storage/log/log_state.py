@@ -109,9 +109,9 @@ class LogState:
         # True if the last small append or read stays in memory. The followers of a partition
         # usually fetch the same batches one after the other, and so do its groups.
         self.keeps_batches = False
-        # They are (start offset, end offset, `segments.changes`, batches). `read` returns them for
-        # the same offsets, while `segments.changes` is the same.
-        self.kept: tuple[Offset, Offset, int, Buffer] | None = None
+        # They are (start offset, end offset, size limit, `segments.changes`, batches). `read`
+        # returns them for the same offsets and no larger limit, while `changes` is the same.
+        self.kept: tuple[Offset, Offset, int, int, Buffer] | None = None
         # True after a disk error that may have left the files different from the state in memory.
         self.failed = False
 

@@ -42,12 +42,12 @@ class LogReads(LogChecks):
         end_offset = min(end_offset, self.log_end_offset)
         changes = self.segments.changes
         if self.kept is not None:
-            kept_start_offset, kept_end_offset, kept_changes, kept = self.kept
+            kept_start_offset, kept_end_offset, kept_bytes_max, kept_changes, kept = self.kept
             if (
                 kept_start_offset == start_offset
                 and kept_end_offset == end_offset
                 and kept_changes == changes
-                and len(kept) <= size_bytes_max
+                and len(kept) <= size_bytes_max <= kept_bytes_max  # A larger limit may give more.
             ):
                 return kept
         bound = end_offset if end_offset < self.log_end_offset else None
@@ -55,9 +55,8 @@ class LogReads(LogChecks):
             batches = self.segments.read(start_offset, size_bytes_max, bound, minimum_one_batch)
         except (StorageError, CorruptMessage) as error:
             raise self.suspect_read(start_offset, str(error)) from error
-        # With a smaller limit, the result might be only a part of what the next reader wants.
-        if self.keeps_batches and batches and len(batches) <= KEPT_BYTES_MAX < size_bytes_max // 2:
-            self.kept = (start_offset, end_offset, changes, batches)
+        if self.keeps_batches and batches and len(batches) <= min(KEPT_BYTES_MAX, size_bytes_max):
+            self.kept = (start_offset, end_offset, size_bytes_max, changes, batches)
         return batches
 
     async def read_cold(
