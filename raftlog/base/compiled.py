@@ -63,6 +63,7 @@ STANDALONE_SOURCE: Final = "standalone"  # A file in each build, with the source
 SMALL_MODULES: Final = ("raftlog.base.protocol.record_scan", STANDALONE_MODULE)
 # The modules of the full build. A class in one of them needs
 # `@mypyc_attr(allow_interpreted_subclasses=True)` if a module outside this list subclasses it.
+# They must not `await` in an `except` or `finally` block: other tasks would see the exception.
 MODULES: Final = (
     STANDALONE_MODULE,
     "raftlog.base.alarm",

@@ -337,6 +337,20 @@ def test_compiled_classes_allow_the_subclasses_that_they_have() -> None:
                     assert origin not in compiled.MODULES, f"{path}: {line}"
 
 
+def test_compiled_code_does_not_wait_while_it_handles_an_exception() -> None:
+    """mypyc leaves that exception in the thread's state, where all other tasks would see it."""
+    waits = (ast.Await, ast.AsyncWith, ast.AsyncFor)
+    found = []
+    for name in compiled.MODULES:
+        path = compiled.PACKAGE.parent / f"{name.replace('.', '/')}.py"
+        for statement in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(statement, ast.Try):
+                for block in (*statement.handlers, *statement.finalbody):
+                    lines = [each.lineno for each in ast.walk(block) if isinstance(each, waits)]
+                    found += [f"{name}:{line}" for line in lines]
+    assert not found
+
+
 def test_a_binary_that_is_too_large_to_read_is_damaged(
     home: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -108,12 +108,13 @@ class WriteAheadJournal:
             await self._create(size_bytes)
         except StorageError as error:
             logger.debug("%s has no journal yet: %s", self._directory, error)
-            with suppress(StorageError):
-                await self._remove()
-            self._sync_count = 0
+        else:
+            self.is_open = not self._is_stopped
+            await lasting(self._write_commits, f"writing the journal of {self._directory}")
             return
-        self.is_open = not self._is_stopped
-        await lasting(self._write_commits, f"writing the journal of {self._directory}")
+        with suppress(StorageError):
+            await self._remove()
+        self._sync_count = 0
 
     async def _create(self, size_bytes: int) -> None:
         files = self._files

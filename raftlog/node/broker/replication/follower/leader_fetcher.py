@@ -301,17 +301,18 @@ class LeaderFetcher:
 
     async def _loop(self) -> None:
         while not self._is_stopped:
+            problem: str | None = None
             try:
                 await self._until_due()
                 peer = await self._connected()
                 await self._run_rounds(peer, repeats=True)
                 self.unreachable = None
+                continue
             except PeerUnreachable as error:
-                self.unreachable = str(error) if self._followed else None
-                await self._pause(error)
+                problem = self.unreachable = str(error) if self._followed else None
             except RaftlogError as error:
                 logger.warning("fetching from node %d: %s", self._leader, error)
-                await self._pause(None)
+            await self._pause(problem)
 
     async def _until_due(self) -> None:
         while self._endpoint is None or not (self._has_due() or self._lacks_connection()):
@@ -353,11 +354,11 @@ class LeaderFetcher:
             self._checked_active_at = self._peer.active_at
         return self._peer
 
-    async def _pause(self, error: PeerUnreachable | None) -> None:
+    async def _pause(self, problem: str | None) -> None:
         """Back off after a failed connection or request. A new partition ends the pause early."""
         self._connect_failures += 1
-        if error is not None and self._connect_failures == 1 and self._followed:
-            logger.info("can't fetch from node %d: %s", self._leader, error)
+        if problem is not None and self._connect_failures == 1:
+            logger.info("can't fetch from node %d: %s", self._leader, problem)
         self._due.clear()
         try:
             pause_ms = backoff_ms(
