@@ -196,6 +196,7 @@ class ServerConnection(FrameConnection):
         # The fast path is off while `dispatcher` is a different one, as during a login.
         self._fast_path_dispatcher = dispatcher
         self.last_produced: Any = None  # What `fast_path` remembers of the client's last request.
+        self.large_requests_to_skip = 0  # `fast_path` leaves that many to the dispatcher.
         self.read_positions: Any = None  # Only for some consumers: see recreated_topics.py.
         self.last_replica_fetch: Any = None  # Only for a follower: see fetch_in_sync.py.
         self.session: LoginSession | None = None  # None if clients of this listener do not log in.

@@ -19,6 +19,7 @@ from unittest.mock import Mock
 import pytest
 from replica_harness import T0, TOPIC_ID, Broker, batch, brokers
 
+from raftlog.base import compiled
 from raftlog.base.errors import ErrorCode, StorageError
 from raftlog.base.protocol.apis import ApiKey
 from raftlog.base.protocol.batches import (
@@ -37,6 +38,7 @@ from raftlog.node.core.metadata.image import MetadataDelta
 from raftlog.node.network.connection import ServerConnection
 from raftlog.node.network.latencies import Latencies
 from raftlog.node.server.apis import produce_fast_path
+from raftlog.node.server.apis.produce import BATCHES_AT_ONCE_MAX
 from raftlog.node.server.authorization.access import Access
 from raftlog.node.storage.disk.files import OsFile
 from tests.compiling import needs_source
@@ -517,6 +519,69 @@ def test_any_choice_of_partitions_takes_the_fast_path_without_parsing(tmp_path, 
                     for index in indexes:
                         ends[index] += 1
             assert (parse.call_count, wire.latencies[ApiKey.PRODUCE].general_count) == (1, 0)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("cause", ["no acks", "large batch", "many batches", "much validation"])
+def test_large_requests_that_miss_the_fast_path_are_seldom_tried(tmp_path, cause):
+    """Each attempt copies the request, and may parse or validate it in vain."""
+    ordinary = dict.fromkeys(range(20), batch("x" * 16_000))
+    missing = {
+        "no acks": ordinary,
+        "large batch": {0: batch("x" * 300_000)},
+        "many batches": dict.fromkeys(range(BATCHES_AT_ONCE_MAX + 1), batch("x" * 1500)),
+        "much validation": dict.fromkeys(range(20), batch(*["x" * 80] * 180)),
+    }[cause]
+    if cause == "much validation" and compiled.is_used():
+        pytest.skip("compiled code validates this much in one turn")
+    count = 10
+
+    class Frame:
+        """Counts the copies that the fast path makes."""
+
+        copies = 0
+
+        def __init__(self, content: bytes) -> None:
+            self._content = content
+
+        def __len__(self) -> int:
+            return len(self._content)
+
+        def tobytes(self) -> bytes:
+            Frame.copies += 1
+            return self._content
+
+    async def main():
+        async with one(tmp_path, *[(1,)] * 20) as (_, broker):
+            wire = Wire(broker)
+
+            async def is_taken(partitions, acks=-1):
+                frame = Frame(wire.produce(partitions, acks=acks))
+                slot = broker.fast_path.take(wire.connection, frame)
+                await asyncio.sleep(0)
+                return slot is not None
+
+            for _ in range(count):
+                assert not await is_taken(missing, acks=0 if cause == "no acks" else -1)
+            assert Frame.copies <= 2
+            # The connection does not lose the fast path for good.
+            taken = [await is_taken(ordinary) for _ in range(count + 2)]
+            assert taken[-2:] == [True, True]
+
+    asyncio.run(main())
+
+
+def test_a_connection_does_not_keep_the_partitions_of_a_deleted_topic(tmp_path):
+    async def main():
+        async with one(tmp_path) as (controller, broker):
+            wire = Wire(broker)
+            wire.send(wire.produce({0: batch("a")}))
+            await until(wire.answers)
+            (known,) = wire.connection.last_produced.template.topics.values()
+            assert known.value
+            controller.commit(r.RemoveTopicRecord(topic_id=TOPIC_ID))
+            assert not known.value
 
     asyncio.run(main())
 

@@ -43,11 +43,7 @@ from raftlog.base.protocol.produce import (
     wait_limit_ms,
 )
 from raftlog.base.protocol.produce_templates import FoundBatch, ProduceTemplate
-from raftlog.node.broker.replication.joint_appends import (
-    BATCH_BYTES_MAX,
-    GATHERED_BYTES_MAX,
-    JointAppends,
-)
+from raftlog.node.broker.replication.joint_appends import GATHERED_BYTES_MAX, JointAppends
 from raftlog.node.broker.replication.partitions.partition import Partition
 from raftlog.node.broker.replication.replica_manager import ReplicaManager
 from raftlog.node.network.connection import RequestContext, ServerConnection, Slot
@@ -60,8 +56,10 @@ from raftlog.node.server.dispatch.router import Router
 
 # The fast path copies each request. Java's client puts 1 MiB of batches into one at most.
 REQUEST_BYTES_MAX: Final = 1024 * 1024 + 64 * 1024
-# For a connection that has sent a large batch. Its large requests would be copied in vain.
+# A larger request that misses the fast path was copied, and perhaps parsed or validated, in vain.
+# The connection's next large requests are probably alike, so some are not tried.
 SMALL_REQUEST_BYTES_MAX: Final = 256 * 1024
+SKIPS_AFTER_MISS: Final = 8
 TOPICS_MAX: Final = 512  # For each connection. Each takes about 300 bytes.
 VERSION_MIN: Final = 7  # `ProduceHandler` refuses zstd in older versions.
 # Batches are held behind a flush for at most this long, so that a stuck follower does not postpone
@@ -85,7 +83,6 @@ class KnownProducer:
         "context",
         "is_transactional",
         "produce",
-        "size_bytes_max",
         "template",
     )
 
@@ -110,7 +107,6 @@ class KnownProducer:
         self.acks = acks, wait_limit_ms(request)
         self.asks_for_one = request.acks == 1
         self.is_transactional = request.transactional_id is not None
-        self.size_bytes_max = REQUEST_BYTES_MAX
 
     def is_like(self, other: KnownProducer) -> bool:
         """True if the authorization of this object's topics also holds for the other's request."""
@@ -239,8 +235,13 @@ class ProduceFastPath:
         """
         last: KnownProducer | None = connection.last_produced
         size_bytes = len(frame)
-        if size_bytes > (REQUEST_BYTES_MAX if last is None else last.size_bytes_max):
-            return None
+        if size_bytes > SMALL_REQUEST_BYTES_MAX:
+            if size_bytes > REQUEST_BYTES_MAX:
+                return None
+            if connection.large_requests_to_skip:
+                connection.large_requests_to_skip -= 1
+                return None
+            connection.large_requests_to_skip = SKIPS_AFTER_MISS  # Undone below, unless it misses.
 
         # Parse and authorize the request only if it does not fit the template, or if the ACLs have
         # changed, or `early.acks.enable`.
@@ -282,10 +283,12 @@ class ProduceFastPath:
             if partition is None or not appends.take(
                 partition, copy, start, end, request, last.is_transactional
             ):
-                _note_refusal(last, partition, end - start)
+                _forget_unless_leader(connection, partition)
                 return None
         elif len(batches) > BATCHES_AT_ONCE_MAX or not self._take_several(request, copy):
             return None
+        if size_bytes > SMALL_REQUEST_BYTES_MAX:
+            connection.large_requests_to_skip = 0
         self._returning.came += 1
         return request
 
@@ -300,7 +303,7 @@ class ProduceFastPath:
             if partition is None or not appends.take(
                 partition, frame, start, end, FastPathBatch(outcomes, place), last.is_transactional
             ):
-                _note_refusal(last, partition, end - start)
+                _forget_unless_leader(last.context.connection, partition)
                 # The general path handles the whole request, and would append these a second time.
                 for each in taken:
                     appends.give_back(each)
@@ -483,10 +486,10 @@ class ProduceFastPath:
             connection.send_answers()
 
 
-def _note_refusal(last: KnownProducer, partition: Partition | None, size_bytes: int) -> None:
-    """Learn from a batch of this size that could not be gathered."""
+def _forget_unless_leader(connection: ServerConnection, partition: Partition | None) -> None:
+    """Forget the connection's topics if this broker does not lead the partition.
+
+    The topic may have been deleted and created again, so that the remembered partitions are stale.
+    """
     if partition is None or partition.leading is None:
-        # The topic may have been created again, so that the remembered partitions are stale.
-        last.context.connection.last_produced = None
-    elif size_bytes > BATCH_BYTES_MAX:
-        last.size_bytes_max = SMALL_REQUEST_BYTES_MAX
+        connection.last_produced = None

@@ -70,7 +70,9 @@ class HostedPartitions:
 
     def remove_topic(self, topic_id: TopicId) -> list[Partition]:
         """Remove all partitions of a topic, and return them."""
-        partitions = list(self._by_id.pop(topic_id, {}).values())
+        siblings = self._by_id.pop(topic_id, {})
+        partitions = list(siblings.values())
+        siblings.clear()  # Producers' connections have this dict from `by_topic`.
         for partition in partitions:
             del self.by_name[partition.name]
         return partitions
