@@ -167,7 +167,6 @@ class SegmentFiles:
         self._recent_ends = array("q")  # The last offset of each recent batch ...
         self._recent_positions = array("I")  # ... and where the batch begins.
         self._hints: dict[Offset, int] = {}
-        # The last zero-copy read, until the file is truncated or closed. See `reads/zero_copy.py`.
 
     def path(self, suffix: str = LOG_SUFFIX) -> str:
         return f"{self._directory.path}/{file_name(self.base_offset, suffix)}{self.stage}"
