@@ -96,8 +96,12 @@ class ProduceTemplate[Value]:
         known = KnownTopic(topic, value, is_flexible=self._is_flexible)
         self.topics[known.encoded] = known
 
-    def find_batches(self, frame: bytes) -> tuple[int, list[FoundBatch[Value]]] | None:
+    def find_batches(
+        self, frame: bytes, count_max: int
+    ) -> tuple[int, list[FoundBatch[Value]]] | None:
         """Return the correlation id and the batches of a request, or None if it does not fit.
+
+        A request with more than `count_max` batches does not fit.
 
         Most counts and sizes have one or two bytes. They are read inline, which saves calls.
         """
@@ -134,7 +138,7 @@ class ProduceTemplate[Value]:
                     at = end + 1
                 else:
                     count, at = self._read_size(frame, end)
-                if count <= 0:
+                if not 0 < count <= count_max - len(found):
                     return None
 
                 for _ in range(count):

@@ -72,7 +72,7 @@ def template_of(version, transactional_id="id"):
 
 
 def found_in(template, frame):
-    found = template.find_batches(frame)
+    found = template.find_batches(frame, 1000)
     return found and (
         found[0],
         [(known.topic, index, frame[start:end]) for known, index, start, end in found[1]],
@@ -99,7 +99,7 @@ def test_any_layout_of_known_topics_is_found_and_answered(version, transactional
         frame = request_of(version, number, layout, transactional_id)
         assert found_in(template, frame) == parsed(frame)
 
-        _, batches = template.find_batches(frame)
+        _, batches = template.find_batches(frame, 1000)
         offsets = [(rng.getrandbits(60), rng.getrandbits(20)) for _ in batches]
         produced = (
             ProducedPartition(index, 0, first, -1, start)
@@ -125,16 +125,17 @@ def test_a_changed_request_is_refused_or_found_as_the_parser_finds_it(version):
             changed[place] ^= 1 << rng.randrange(8)
             found = found_in(template, bytes(changed))
             assert found is None or found == parsed(bytes(changed)) != parsed(frame)
-    assert all(template.find_batches(frame[:end]) is None for end in range(len(frame)))
-    assert template.find_batches(frame + b"\0") is None
+    assert all(template.find_batches(frame[:end], 1000) is None for end in range(len(frame)))
+    assert template.find_batches(frame + b"\0", 1000) is None
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_an_unusual_request_is_left_to_the_parser(version):
     known = topics_of(version)[0]
     unknown = uuid.UUID(int=999) if version >= 13 else "other"
-    for layout in ([], [(known, [])], [(known, [(0, None)])], [(unknown, [(0, b"a")])]):
-        assert template_of(version).find_batches(request_of(version, 1, layout)) is None
+    too_many = [(known, [(0, b"a"), (1, b"b")]), (known, [(2, b"c")])]
+    for layout in ([], [(known, [])], [(known, [(0, None)])], [(unknown, [(0, b"a")])], too_many):
+        assert template_of(version).find_batches(request_of(version, 1, layout), 2) is None
 
 
 def test_a_sole_batch_is_one_that_validate_accepts() -> None:

@@ -61,6 +61,7 @@ REQUEST_BYTES_MAX: Final = 1024 * 1024 + 64 * 1024
 SMALL_REQUEST_BYTES_MAX: Final = 256 * 1024
 SKIPS_AFTER_MISS: Final = 8
 TOPICS_MAX: Final = 512  # For each connection. Each takes about 300 bytes.
+HEADER_BYTES_MAX: Final = 1024  # A connection keeps a copy, outside the memory budget.
 VERSION_MIN: Final = 7  # `ProduceHandler` refuses zstd in older versions.
 # Batches are held behind a flush for at most this long, so that a stuck follower does not postpone
 # the start of their timeouts. It is longer than a flush of a slow disk.
@@ -246,7 +247,7 @@ class ProduceFastPath:
         # Parse and authorize the request only if it does not fit the template, or if the ACLs have
         # changed, or `early.acks.enable`.
         copy = frame.tobytes()
-        found = None if last is None else last.template.find_batches(copy)
+        found = None if last is None else last.template.find_batches(copy, BATCHES_AT_ONCE_MAX)
         if (
             found is None
             or last is None
@@ -257,7 +258,7 @@ class ProduceFastPath:
                 follower: LastReplicaFetch | None = connection.last_replica_fetch
                 return None if follower is None else follower.take(copy)
             last = connection.last_produced = self._learn(connection, copy)
-            found = None if last is None else last.template.find_batches(copy)
+            found = None if last is None else last.template.find_batches(copy, BATCHES_AT_ONCE_MAX)
             if last is None or found is None:
                 return None
 
@@ -285,7 +286,7 @@ class ProduceFastPath:
             ):
                 _forget_unless_leader(connection, partition)
                 return None
-        elif len(batches) > BATCHES_AT_ONCE_MAX or not self._take_several(request, copy):
+        elif not self._take_several(request, copy):
             return None
         if size_bytes > SMALL_REQUEST_BYTES_MAX:
             connection.large_requests_to_skip = 0
@@ -318,7 +319,7 @@ class ProduceFastPath:
         """
         try:
             api_key, version, correlation_id, client_id, body_offset = parse_request_header(frame)
-            if not self._router.is_open:
+            if not self._router.is_open or body_offset > HEADER_BYTES_MAX:
                 return None
             _, version_max = self._router.advertised[api_key]
             if not VERSION_MIN <= version <= version_max:
