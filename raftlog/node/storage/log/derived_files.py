@@ -290,7 +290,7 @@ class DerivedFiles(LogReads):
         """Apply the batches from `next_offset` on to `producers`, and make them the log's state.
 
         This also replaces the indexes of aborted transactions and the snapshots from `start_offset`
-        on.
+        on. Return False if the log was changed meanwhile, or if one of these snapshots is locked.
         """
         changes = self.segments.changes
         aborted = ReplayedAborts()
@@ -299,6 +299,8 @@ class DerivedFiles(LogReads):
             if next_offset < self.log_end_offset:
                 await others_run()
         if changes != self.segments.changes or self._failure is not None:
+            return False
+        if self._snapshots.are_held_above(start_offset):
             return False
 
         # There is no `await` between the last batch and this line, so no append is missed.

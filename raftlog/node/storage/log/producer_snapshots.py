@@ -137,6 +137,7 @@ class ProducerSnapshots:
 
         Their content can be read from the batches again. Unread snapshots of an earlier process are
         removed but not returned: a power loss may have torn them, which is not a fault of the disk.
+        A locked file stays until the next call.
         """
         damaged = []
         # Other tasks can remove snapshots at each `await`, so each step checks the offset again.
@@ -148,9 +149,9 @@ class ProducerSnapshots:
                         ProducerStates.from_snapshot(content, end_offset=offset, now_ms=0)
                     )
             except ValueError, StorageError:
-                if offset in self._offsets and offset not in self._unread:
-                    damaged.append(self._path(offset))
-                if offset in self._offsets:
+                if offset in self._offsets and not self._is_held(offset):
+                    if offset not in self._unread:
+                        damaged.append(self._path(offset))
                     self._remove([offset])
             else:
                 self._unread.discard(offset)
