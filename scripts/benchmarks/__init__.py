@@ -5,6 +5,8 @@ Start in cluster.py; client.py has the clients that they share.
 release.py measures the published comparison with Apache Kafka. Its rows are in release_loads.py,
 and release_page.py writes them into the manual and README.
 
+traffic/ measures keyed records over many partitions, with groups that read them.
+
 beside_kafka.py lists all workloads that can be compared with Apache Kafka. They get their clusters
 from shared.py, and their steps from comparing.py and warming.py. results.py saves their samples.
 

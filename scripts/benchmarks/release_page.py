@@ -6,7 +6,6 @@ import argparse
 import statistics
 import sys
 from collections.abc import Mapping, Sequence
-from math import floor, log10
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +13,7 @@ from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import LocalCluster
 from manual import comparison_summary, pages
 from manual.comparison_summary import MISSING
+from manual.figures import markdown_table, ratio_text, two_digits
 from manual.markdown import between, joined
 
 from benchmarks.measures import Measure
@@ -48,9 +48,13 @@ def write_page(path: Path, directory: Path = pages.DOCS) -> None:
         summary = joined([_headlines(results), _speeds(results), f"{descriptions.pop()}."])
     except LookupError, ValueError, ZeroDivisionError:
         raise problem from None
+    publish(comparison_summary.MARKER, summary, directory)
 
+
+def publish(marker: str, content: str, directory: Path = pages.DOCS) -> None:
+    """Write a part of the page of benchmarks, and README's figures from that page."""
     page_path = directory / pages.BENCHMARKS
-    page = between(page_path.read_text(encoding="utf-8"), comparison_summary.MARKER, summary)
+    page = between(page_path.read_text(encoding="utf-8"), marker, content)
     readme_path = directory / pages.README
     readme = readme_path.read_text(encoding="utf-8")
     readme = between(readme, comparison_summary.MARKER, comparison_summary.speeds(page))
@@ -64,7 +68,7 @@ def write_page(path: Path, directory: Path = pages.DOCS) -> None:
 def _headlines(results: Mapping[str, Result]) -> str:
     systems = (LocalCluster.name, KafkaCluster.name)
     rows = [[label, *_cells(results.get(name), systems, place)] for label, name, place in HEADLINES]
-    return _table(["what", "raftlog", "Kafka, default", "times as good"], rows)
+    return markdown_table(["what", "raftlog", "Kafka, default", "times as good"], rows)
 
 
 def _speeds(results: Mapping[str, Result]) -> str:
@@ -78,7 +82,7 @@ def _speeds(results: Mapping[str, Result]) -> str:
             if variant.like == name
         ]
     figures = ["raftlog", "Kafka, flushing", "Kafka, default"]
-    return _table(["what", *figures, "against flushing", "against default"], rows)
+    return markdown_table(["what", *figures, "against flushing", "against default"], rows)
 
 
 def _cells(result: Result | None, systems: Sequence[str], place: int = 0) -> list[str]:
@@ -91,22 +95,7 @@ def _cells(result: Result | None, systems: Sequence[str], place: int = 0) -> lis
 
 
 def _ratio(ours: Measure, theirs: Measure) -> str:
-    """Return how many times as good raftlog is. A loss is marked."""
-    ratio = statistics.median(ours.samples) / statistics.median(theirs.samples)
-    text = two_digits(ratio if ours.unit.endswith("/s") else 1 / ratio)
-    return f"**{text}, behind**" if text.startswith("0.") else text
-
-
-def two_digits(value: float) -> str:
-    """Return a positive number with two significant digits, such as 0.50, 6.0 or 2,600."""
-    rounded = float(f"{value:.2g}")
-    decimals = max(0, 1 - floor(log10(rounded)))
-    return f"{rounded:,.{decimals}f}"
-
-
-def _table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    header, *lines = (f"| {' | '.join(cells)} |" for cells in (columns, *rows))
-    return "\n".join([header, "|---|" + "--:|" * (len(columns) - 1), *lines])
+    return ratio_text(statistics.median(ours.samples), statistics.median(theirs.samples), ours.unit)
 
 
 def main() -> int:

@@ -31,10 +31,10 @@ from benchmarks.client import (
 from benchmarks.cluster import THROUGHPUT_RECORDS
 from benchmarks.comparing import Comparison, Kinds, in_turns, joined, timed, warm
 from benchmarks.measures import MEBIBYTE, Measure
-from benchmarks.shared import SECURE_LISTENER, pids_of, shared_clusters
+from benchmarks.shared import pids_of, secure_servers, shared_clusters
 from raftlog.clients.connection.login import ClientLogin
 from raftlog.clients.connection.wire import WireClient
-from raftlog.ops.local.files.node_files import AUTHORITY_FILE, listeners_of
+from raftlog.ops.local.files.node_files import AUTHORITY_FILE
 from raftlog.ops.local.security.protection import MECHANISM
 
 TOPIC: Final = "bulk"
@@ -60,14 +60,9 @@ def prepare(cluster: LocalCluster) -> dict[str, str]:
         USER, ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096), PASSWORD.encode()
     )
     admin.alter_user_scram_credentials([change])[USER].result(SAMPLE_TIMEOUT_S)
-    address = next(
-        listener.address
-        for listener in listeners_of(cluster.nodes[1].config)
-        if listener.name == SECURE_LISTENER
-    )
     login = {"sasl.mechanism": MECHANISM, "sasl.username": USER, "sasl.password": PASSWORD}
     client = {
-        "bootstrap.servers": address,
+        "bootstrap.servers": secure_servers(cluster),
         "security.protocol": "SASL_SSL",
         "ssl.ca.location": str(cluster.directory / AUTHORITY_FILE),
         **login,

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
+from clusters.kafka_cluster import KafkaCluster
 from clusters.local_cluster import HOST, LocalCluster, wait_until
 
 from benchmarks.client import SAMPLE_TIMEOUT_S, admin_of
@@ -17,6 +18,7 @@ from raftlog.ops.local.files.node_files import (
     AUTHORITY_FILE,
     CERTIFICATE_FILE,
     edit_properties,
+    listeners_of,
     read_properties,
 )
 from raftlog.ops.local.ports import free_ports
@@ -24,11 +26,9 @@ from raftlog.ops.local.security.authority import Authority
 from raftlog.ops.local.security.client_files import JAAS
 from raftlog.ops.local.security.protection import MECHANISM
 
-SETTINGS: Final = {
-    # By default, the records of a workload would be written to the disk during the next ones.
-    "log.segment.delete.delay.ms": "2000",
-    "log.retention.check.interval.ms": "1000",
-}
+# By default, the records of a workload would be written to the disk during the next ones.
+QUICK_DELETION: Final = {"log.segment.delete.delay.ms": "2000"}
+SETTINGS: Final = {**QUICK_DELETION, "log.retention.check.interval.ms": "1000"}
 ONE_NODE: Final = {
     "share.coordinator.state.topic.replication.factor": "1",
     "share.coordinator.state.topic.min.isr": "1",
@@ -112,29 +112,58 @@ def _start(kinds: Sequence[type[LocalCluster]], nodes: int) -> None:
         )
         _running.append(cluster)
         if nodes == 1:
-            _add_secure_listener(cluster)
+            _add_secure_listener(cluster, needs_login=True)
         cluster.start()
     for cluster in _running:
         cluster.wait_ready()
 
 
-def _add_secure_listener(cluster: LocalCluster) -> None:
-    node = cluster.nodes[1]
+@contextmanager
+def three_busy_nodes(kind: type[LocalCluster]) -> Iterator[LocalCluster]:
+    """Run three nodes with metrics and a listener for TLS.
+
+    They are killed afterwards. Their data is deleted, so a clean stop would only take time.
+    """
+    with kind(3, settings=QUICK_DELETION, metrics=not issubclass(kind, KafkaCluster)) as cluster:
+        _add_secure_listener(cluster, needs_login=False)
+        try:
+            cluster.start()
+            cluster.wait_ready()
+            yield cluster
+        finally:
+            kill_processes(node.process for node in cluster.nodes.values())
+
+
+def secure_servers(cluster: LocalCluster) -> str:
+    """Return the addresses of the listeners with TLS."""
+    return ",".join(
+        listener.address
+        for node in cluster.nodes.values()
+        for listener in listeners_of(node.config)
+        if listener.name == SECURE_LISTENER
+    )
+
+
+def _add_secure_listener(cluster: LocalCluster, *, needs_login: bool) -> None:
     authority = Authority.create("benchmark")
     (cluster.directory / AUTHORITY_FILE).write_text(authority.certificate)
-    (node.directory / CERTIFICATE_FILE).write_text(authority.issue("node", (HOST,)))
     prefix = f"listener.name.{SECURE_LISTENER.lower()}"
-    listeners = read_properties(node.config)["listeners"]
-    settings = {
-        "listeners": f"{listeners},{SECURE_LISTENER}://{HOST}:{free_ports(1)[0]}",
-        "listener.security.protocol.map": (
-            f"PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,{SECURE_LISTENER}:SASL_SSL"
-        ),
-        f"{prefix}.ssl.keystore.type": "PEM",
-        f"{prefix}.ssl.keystore.location": str(node.directory / CERTIFICATE_FILE),
+    protocol = "SASL_SSL" if needs_login else "SSL"
+    login = {
         f"{prefix}.sasl.enabled.mechanisms": MECHANISM,
         f"{prefix}.{MECHANISM.lower()}.sasl.jaas.config": JAAS.format(
             user="node", password="unused", options=""
         ),
     }
-    edit_properties(node.config, settings)
+    for node, port in zip(cluster.nodes.values(), free_ports(len(cluster.nodes)), strict=True):
+        (node.directory / CERTIFICATE_FILE).write_text(authority.issue("node", (HOST,)))
+        listeners = read_properties(node.config)["listeners"]
+        settings = {
+            "listeners": f"{listeners},{SECURE_LISTENER}://{HOST}:{port}",
+            "listener.security.protocol.map": (
+                f"PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,{SECURE_LISTENER}:{protocol}"
+            ),
+            f"{prefix}.ssl.keystore.type": "PEM",
+            f"{prefix}.ssl.keystore.location": str(node.directory / CERTIFICATE_FILE),
+        }
+        edit_properties(node.config, settings | login if needs_login else settings)

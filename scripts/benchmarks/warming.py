@@ -44,10 +44,10 @@ class Round(NamedTuple):
 
 def warm_up(
     load: Callable[[], Outcome], pids: Sequence[int], *, jvm_s_min: float = JVM_S_MIN
-) -> None:
+) -> str:
     """Call `load`, which runs for a second or two, until these processes are warm.
 
-    Print how long that took, and how the figure changed.
+    Print how long that took, and how the figure changed. Return the first part of that line.
     """
     seconds_max = float(os.environ.get(LIMIT_VARIABLE) or SECONDS_MAX)
     seconds_min = jvm_s_min * sum(compiler_cpu_s(pid) > 0 for pid in pids)
@@ -68,6 +68,7 @@ def warm_up(
         file=sys.stderr,
         flush=True,
     )
+    return f"{verdict} {seconds:.0f} s"
 
 
 def is_warm(rounds: Sequence[Round]) -> bool:

@@ -2,7 +2,8 @@
 
 Start in `pages.py`, which says what goes into which page.
 
-commands.py, metrics.py and python_names.py each write one reference. comparison_summary.py and
+commands.py, metrics.py and python_names.py each write one reference. figures.py formats
+the figures of benchmarks. comparison_summary.py and
 fault_summary.py copy figures from the page of benchmarks into README.
 markdown.py has what they share.
 

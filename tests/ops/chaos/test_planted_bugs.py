@@ -1,6 +1,8 @@
 """The built-in scenario fails each service with a planted bug, and passes each right one.
 
 A run takes over a minute, so ten seeds of all services take hours. `-k` chooses some.
+On two cores, run at most three at once, and two with Java or Quix. Otherwise the programs may not
+start in time, and a run ends without a verdict.
 """
 
 from __future__ import annotations
