@@ -22,7 +22,7 @@ class CommitCluster(LocalCluster):
     """A LocalCluster with the nodes of a commit. Call `check_out` first."""
 
     tree: ClassVar[Path]
-    variables: ClassVar[list[str]]  # Of the nodes' environment.
+    variables: ClassVar[list[str]]  # The nodes get these environment variables.
 
     @classmethod
     def check_out(cls, commit: str, directory: Path) -> None:

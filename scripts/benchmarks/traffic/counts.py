@@ -15,10 +15,10 @@ from clusters.local_cluster import LocalCluster, cpu_s
 from benchmarks.shared import pids_of
 
 CPU_MS: Final = "CPU time"
-WAKE_UPS: Final = "wake-ups"  # Of all threads.
+WAKE_UPS: Final = "wake-ups"  # All threads count.
 CALLS: Final = "reads and writes"  # The system calls that Linux counts for each process.
-FLUSHES: Final = "flushes"  # Of the device's cache.
-FETCHES: Final = "fetches"  # Of consumers and followers.
+FLUSHES: Final = "flushes"  # The device counts the flushes of its cache.
+FETCHES: Final = "fetches"  # Consumers and followers both count.
 PRODUCES: Final = "produce requests"
 GENERAL_FETCHES: Final = "fetches on the general path"
 GENERAL_PRODUCES: Final = "produce requests on the general path"

@@ -10,7 +10,7 @@ class Shape(NamedTuple):
     """One load. Each record has a random key, and goes to a random topic."""
 
     records_per_s: int
-    partitions: int  # Of each topic.
+    partitions: int  # Each topic has this many.
     topics: int = 1
     record_bytes: int = 1024
     producers: int = 1

@@ -39,7 +39,7 @@ from raftlog.clients.connection.errors import ClientError
 from raftlog.compile import CompileError
 
 LEAD_IN_S: Final = 1.0
-UNPACED_SHARE: Final = 0.5  # Of the time of a paced sample. Unpaced writes fill the disk.
+UNPACED_SHARE: Final = 0.5  # An unpaced sample is shorter, because its writes fill the disk.
 WARM_UP_SHAPES: Final = (
     Shape(2000, 24, producers=4, groups=2, consumers=2),
     SHAPES["tls"],

@@ -290,7 +290,7 @@ def test_a_follower_syncs_a_bounded_number_of_logs_at_once(
             monkeypatch.setattr(Log, "settle", counted)
             controller.configure("t", "flush.messages", "1")
             for name in names:
-                controller.change(name.partition, leader=1)  # A new epoch, so it is fetched anew.
+                controller.change(name.partition, leader=1)  # The new epoch causes a fetch.
             await until(lambda: len(counts) >= len(names) and not running)
             assert max(counts) == 3
             assert all(follower.logs.get(name).is_settled for name in names)

@@ -69,7 +69,7 @@ HOLD_S_MAX: Final = 0.05
 
 _PRODUCE: Final = INT16.pack(ApiKey.PRODUCE)
 
-type _Partitions = Mapping[int, Partition]  # Those of one topic on this broker, by their index.
+type _Partitions = Mapping[int, Partition]  # The hosted partitions of one topic, by their index.
 _NO_OFFSETS: Final = (-1, -1)
 
 
