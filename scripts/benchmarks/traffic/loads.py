@@ -45,7 +45,7 @@ class Clients:
     """The process with the clients of one library. For Java, call `KafkaCluster.fetch` first."""
 
     def __init__(self, library: str) -> None:
-        self.library = library
+        self._name = library
         command = [sys.executable, "-P", str(HERE / "confluent.py")]
         if library == JAVA:
             command = ["java", "-Xmx1G", "-cp", KafkaCluster.jars, str(HERE / "Traffic.java")]
@@ -69,7 +69,7 @@ class Clients:
         process.wait()
         self._log.seek(0)
         last_lines = "".join(self._log.readlines()[-LOG_LINES_MAX:])
-        raise ClientError(f"the clients of {self.library} have failed:\n{last_lines}")
+        raise ClientError(f"the clients of {self._name} have failed:\n{last_lines}")
 
     def close(self) -> None:
         self._process.kill()
